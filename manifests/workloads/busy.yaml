@@ -20,7 +20,7 @@ spec:
           command:
             - sh
             - -c
-            - while sleep 0.1; do while [ -e /tmp/work ]; do :; done; done
+            - while sleep 2; do while [ -e /tmp/work ]; do :; done; done
           resources:
             requests: {cpu: 50m, memory: 8Mi}
             limits: {cpu: 100m, memory: 32Mi}
@@ -37,7 +37,7 @@ spec:
     - type: Resource
       resource:
         name: cpu
-        target: {type: Utilization, averageUtilization: 50}
+        target: {type: Utilization, averageUtilization: 20}
   behavior:
     scaleDown:
       # Five minutes, where nothing is said.

@@ -115,10 +115,13 @@ pub fn autoscaler(local: &Local) -> anyhow::Result<()> {
     let replicas = "get deployment busy -o 'jsonpath={.spec.replicas}'";
     let worker = kubectl.run("get pods -o name")?;
     kubectl.run(&format!("exec {} -- touch /tmp/work", worker.trim()))?;
+    // Work that begins or ends between two readings counts in part, so either way may take two steps.
+    kubectl.until(replicas, |now| now.trim() != "1")?;
     kubectl.until(replicas, |now| now.trim() == "3")?;
     // It scales first, and tells then.
     kubectl.will_say("describe hpa busy", &["SuccessfulRescale", "ValidMetricFound", "above target"])?;
     kubectl.run(&format!("exec {} -- rm /tmp/work", worker.trim()))?;
+    kubectl.until(replicas, |now| now.trim() != "3")?;
     kubectl.until(replicas, |now| now.trim() == "1")?;
     kubectl.run("delete hpa busy")?;
     let none = r#"[{"op":"remove","path":"/spec/template/spec/containers/0/resources"}]"#;
