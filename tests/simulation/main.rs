@@ -35,6 +35,8 @@ const REPEATED: u64 = 2;
 const SEEDS_MAX: u64 = 20;
 /// Of so many seeds, one's wishes are fulfilled in two orders as well.
 const ORDERED: u64 = 4;
+/// A whole world lies on one stack, and below it what has a task of its own in a server.
+const STACK_BYTES: usize = 16 << 20;
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
@@ -88,7 +90,12 @@ fn try_seed(seed: u64, trial: Trial<'_>) -> Lived {
 /// Does the same on every processor.
 fn everywhere(work: impl Fn() + Sync) {
     let threads = std::thread::available_parallelism().map_or(1, |n| n.get());
-    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(&work))));
+    std::thread::scope(|scope| {
+        for _ in 0..threads {
+            let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+            thread.spawn_scoped(scope, &work).unwrap_or_else(|e| panic!("a thread cannot be made: {e}"));
+        }
+    });
 }
 
 /// Tries seeds, and gives what became of each.

@@ -19,6 +19,7 @@ use crate::storage::peek::peek_text;
 use crate::verbs::deletion::{DeleteOptions, options_body};
 use crate::verbs::watch::{Notice, WatchStream};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use skiff_api::Kind;
 use skiff_api::status::Status;
@@ -136,7 +137,7 @@ impl Client {
     }
 
     #[allow(clippy::too_many_arguments, reason = "each is a part of the request")]
-    async fn run(
+    fn run(
         &self,
         kind: &Kind,
         verb: &str,
@@ -145,7 +146,7 @@ impl Client {
         sub: &str,
         query: Query,
         body: Body,
-    ) -> Result<Answer, Status> {
+    ) -> BoxFuture<'_, Result<Answer, Status>> {
         let mut info = RequestInfo {
             verb: verb.into(),
             is_resource: true,
@@ -159,10 +160,13 @@ impl Client {
             ..Default::default()
         };
         info.select(&query);
-        let mut told = Notices::inside(&self.state, &info, &self.user, &self.agent).await;
-        let answer = self.answer(info, query, body, &mut told).await;
-        told.finish_inside(&answer);
-        answer
+        // Boxed: callers nest deeply, and each of them would hold all of it on its stack.
+        Box::pin(async move {
+            let mut told = Notices::inside(&self.state, &info, &self.user, &self.agent).await;
+            let answer = self.answer(info, query, body, &mut told).await;
+            told.finish_inside(&answer);
+            answer
+        })
     }
 
     async fn answer(&self, info: RequestInfo, query: Query, body: Body, told: &mut Notices) -> Result<Answer, Status> {

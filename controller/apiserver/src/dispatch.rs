@@ -8,6 +8,7 @@ use crate::http::request::{Query, RequestInfo};
 use crate::state::State;
 use crate::sub;
 use crate::verbs::{create, delete, patch, read, update, watch};
+use futures_util::future::BoxFuture;
 use skiff_api::kinds::Registry;
 use skiff_api::status::Status;
 use skiff_store::Term;
@@ -68,7 +69,13 @@ pub fn call(kinds: Arc<Registry>, asked: Asked) -> Result<Call, Status> {
 const REVIEWS: [&str; 2] = ["authentication.k8s.io", "authorization.k8s.io"];
 
 /// Answers a call (streams and proxies are answered elsewhere).
-pub async fn answer(state: &Arc<State>, call: &mut Call) -> Result<Answer, Status> {
+///
+/// Boxed: it has room for the largest of all verbs, which every caller up the chain would otherwise hold and copy, each time that it is named.
+pub fn answer<'a>(state: &'a Arc<State>, call: &'a mut Call) -> BoxFuture<'a, Result<Answer, Status>> {
+    Box::pin(answer_any(state, call))
+}
+
+async fn answer_any(state: &Arc<State>, call: &mut Call) -> Result<Answer, Status> {
     if let Some(warning) = skiff_api::warnings::of_kind(&call.kind).map(String::from) {
         call.warn(warning);
     }
@@ -166,7 +173,9 @@ mod tests {
         let event = json!({"metadata": {"name": "e"}, "involvedObject": {"namespace": "default"}, "message": text});
         for (plural, object) in [("secrets", secret), ("events", event)] {
             let kind = skiff_api::kinds::by_resource("", "v1", plural).unwrap();
-            client.create(&kind, "default", object).await.unwrap();
+            let write = client.create(&kind, "default", object);
+            assert!(size_of_val(&write) < 1024, "what waits for a write is small, or stacks overflow");
+            write.await.unwrap();
         }
         let list = async |path: &str| {
             let (path, query) = path.split_once('?').unwrap_or((path, ""));

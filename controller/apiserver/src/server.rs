@@ -225,7 +225,17 @@ impl ApiServer {
     }
 
     /// Serves until `shutdown`; with TLS where a configuration is given.
-    pub async fn serve(
+    pub fn serve(
+        &self,
+        listener: TcpListener,
+        tls: Option<Arc<rustls::ServerConfig>>,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'_, anyhow::Result<()>> {
+        // Boxed, as `handle` is: an `async fn` is compiled anew, with all that it awaits, in each crate that awaits it.
+        Box::pin(self.accept(listener, tls, shutdown))
+    }
+
+    async fn accept(
         &self,
         listener: TcpListener,
         tls: Option<Arc<rustls::ServerConfig>>,
@@ -264,7 +274,16 @@ impl ApiServer {
     }
 
     /// Answers one request. `certificate` is the user of a verified client certificate.
-    pub async fn handle(&self, request: Request<Body>, certificate: Option<&UserInfo>, address: &str) -> Response {
+    pub fn handle<'a>(
+        &'a self,
+        request: Request<Body>,
+        certificate: Option<&'a UserInfo>,
+        address: &'a str,
+    ) -> BoxFuture<'a, Response> {
+        Box::pin(self.respond_to(request, certificate, address))
+    }
+
+    async fn respond_to(&self, request: Request<Body>, certificate: Option<&UserInfo>, address: &str) -> Response {
         if let Some(grpc) = &self.grpc
             && request.headers().get(CONTENT_TYPE).is_some_and(|t| t.as_bytes().starts_with(b"application/grpc"))
         {
