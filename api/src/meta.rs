@@ -14,7 +14,41 @@ pub fn str_at<'a>(obj: &'a Value, path: &[&str]) -> &'a str {
 
 /// The value at `obj.a.b`.
 pub fn at<'a>(obj: &'a Value, path: &[&str]) -> Option<&'a Value> {
-    path.iter().try_fold(obj, |v, key| v.get(*key))
+    path.iter().try_fold(obj, |v, key| member(v.as_object()?, key))
+}
+
+/// Up to so many keys are looked through sooner than one is hashed.
+const FEW_KEYS: usize = 16;
+
+/// A member of an object, as `Map::get` finds it; faster for the small ones that nearly all are.
+pub fn member<'a>(map: &'a Map<String, Value>, key: &str) -> Option<&'a Value> {
+    match map.len() <= FEW_KEYS {
+        true => map.iter().find_map(|(name, value)| (name == key).then_some(value)),
+        false => map.get(key),
+    }
+}
+
+/// `a == b`; faster where members stand in the same order, as they do in two versions of one object.
+pub fn equal(a: &Value, b: &Value) -> bool {
+    match (a, b) {
+        (Value::Object(a), Value::Object(b)) => {
+            let is_in_b = |((key, value), (beside, other)): ((&String, _), (&String, _))| match key == beside {
+                true => equal(value, other),
+                false => member(b, key).is_some_and(|other| equal(value, other)),
+            };
+            a.len() == b.len() && a.iter().zip(b).all(is_in_b)
+        }
+        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| equal(a, b)),
+        _ => a == b,
+    }
+}
+
+/// Whether two objects are equal but for these members.
+pub fn equal_but(a: &Value, b: &Value, but: &[&str]) -> bool {
+    let (Value::Object(a), Value::Object(b)) = (a, b) else { return a == b };
+    let counts = |key: &&String| !but.contains(&key.as_str());
+    a.keys().filter(counts).count() == b.keys().filter(counts).count()
+        && a.iter().all(|(key, value)| !counts(&key) || member(b, key).is_some_and(|other| equal(value, other)))
 }
 
 /// The integer at `obj.a.b`.

@@ -6,6 +6,10 @@
 use crate::validate::FieldError;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
+use std::collections::HashSet;
+
+/// The most faults that are told of one object: an answer would otherwise be hundreds of times as large as what was sent.
+const CAUSES_MAX: usize = 1000;
 
 /// The answer to a request that failed (or to a delete that succeeded).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -155,9 +159,11 @@ impl Status {
 
     /// Validation failed. `errs` in the order the rules run; equal messages are told once.
     pub fn invalid(group: &str, kind: &str, name: &str, errs: &[FieldError]) -> Self {
+        let (errs, untold) = errs.split_at(errs.len().min(CAUSES_MAX));
+        let more = (!untold.is_empty()).then(|| format!("and {} more", untold.len()));
         let causes = errs.iter().map(FieldError::cause).collect();
         let what = qualified(group, kind);
-        let message = match aggregate(errs.iter().map(|e| e.to_string())) {
+        let message = match aggregate(errs.iter().map(|e| e.to_string()).chain(more)) {
             Some(all) => format!("{what} \"{name}\" is invalid: {all}"),
             None => format!("{what} \"{name}\" is invalid"),
         };
@@ -272,16 +278,11 @@ impl Status {
 
 /// Joins messages as upstream's aggregate errors do: one alone as it is, several in brackets, equal ones once.
 pub fn aggregate(messages: impl Iterator<Item = String>) -> Option<String> {
-    let mut seen: Vec<String> = Vec::new();
-    for message in messages {
-        if !seen.contains(&message) {
-            seen.push(message);
-        }
-    }
-    match seen.len() {
-        0 => None,
-        1 => seen.pop(),
-        _ => Some(format!("[{}]", seen.join(", "))),
+    let mut seen = HashSet::new();
+    let mut once: Vec<String> = messages.filter(|message| seen.insert(message.clone())).collect();
+    match once.len() {
+        0 | 1 => once.pop(),
+        _ => Some(format!("[{}]", once.join(", "))),
     }
 }
 

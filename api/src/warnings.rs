@@ -8,6 +8,7 @@ mod write;
 use crate::meta::{self, names};
 use crate::quantity::Quantity;
 use serde_json::{Map, Value};
+use std::collections::{HashMap, HashSet};
 
 pub use write::{of, of_kind, without_effect};
 
@@ -137,36 +138,30 @@ fn annotations(out: &mut Vec<String>, pod: &Value, at: &str) {
 }
 
 fn containers(out: &mut Vec<String>, spec: &Value, path: &str) {
-    // Where each port was first defined: number and protocol, and its place.
-    let mut ports: Vec<(i64, String, String)> = Vec::new();
     for list in ["initContainers", "containers"] {
         for (i, container) in meta::list_at(spec, &[list]).iter().enumerate() {
             let at = format!("{path}.{list}[{i}]");
             for key in ["limits", "requests"] {
                 fractions(out, meta::map_at(container, &["resources", key]), &format!("{at}.resources.{key}"));
             }
-            let mut seen: Vec<&str> = Vec::new();
+            let mut seen = HashSet::new();
             for (j, env) in meta::list_at(container, &["env"]).iter().enumerate() {
                 let name = meta::str_at(env, &["name"]);
                 // A value that builds on the one before hides nothing.
-                let builds_on = meta::str_at(env, &["value"]).contains(&format!("$({name})"));
-                if seen.contains(&name) && !builds_on {
+                let builds_on = || meta::str_at(env, &["value"]).contains(&format!("$({name})"));
+                if !seen.insert(name) && !builds_on() {
                     out.push(format!(
                         "{at}.env[{j}]: hides previous definition of {name:?}, which may be dropped when using apply"
                     ));
                 }
-                seen.push(name);
             }
-            let first_of_container = ports.len();
+            // Where each number and protocol was first defined.
+            let mut ports = HashMap::new();
             for (j, port) in meta::list_at(container, &["ports"]).iter().enumerate() {
                 let number = meta::i64_at(port, &["containerPort"]).unwrap_or(0);
-                let protocol = meta::str_at(port, &["protocol"]).to_string();
-                let place = format!("{at}.ports[{j}]");
-                let own = ports[first_of_container..].iter().find(|(n, p, _)| *n == number && *p == protocol);
-                if let Some((_, _, first)) = own {
-                    out.push(format!("{place}: duplicate port definition with {first}"));
-                } else {
-                    ports.push((number, protocol, place));
+                let first = *ports.entry((number, meta::str_at(port, &["protocol"]))).or_insert(j);
+                if first != j {
+                    out.push(format!("{at}.ports[{j}]: duplicate port definition with {at}.ports[{first}]"));
                 }
             }
         }

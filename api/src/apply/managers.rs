@@ -1,24 +1,56 @@
 //! The entries of `metadata.managedFields`: who wrote, how, when, and which fields.
 
 use super::Operation;
-use super::path::FieldSet;
+use super::set::FieldSet;
 use crate::meta;
 use jiff::Timestamp;
 use serde_json::{Map, Value};
+use std::collections::BTreeMap;
 
 /// How many managers that update are kept apart; the oldest beyond are merged.
 const UPDATE_MANAGERS_MAX: usize = 10;
 const OLD_UPDATES: &str = "ancient-changes";
 
 /// One entry.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone)]
 pub(super) struct Manager {
     pub name: String,
     pub operation: Operation,
     pub api_version: String,
     pub subresource: String,
     pub time: Option<String>,
-    pub set: FieldSet,
+    pub owned: Owned,
+}
+
+/// The fields of an entry. Most writes leave most entries alone: those are written as they were read.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Owned {
+    set: FieldSet,
+    as_read: Option<Value>,
+}
+
+impl From<FieldSet> for Owned {
+    fn from(set: FieldSet) -> Owned {
+        Owned { set, as_read: None }
+    }
+}
+
+impl Owned {
+    pub fn set(&self) -> &FieldSet {
+        &self.set
+    }
+
+    pub fn take_out(&mut self, gone: &FieldSet) {
+        if self.set.take_out(gone) {
+            self.as_read = None;
+        }
+    }
+
+    pub fn add(&mut self, more: Owned) {
+        if more.set.intersection(&self.set) != more.set {
+            *self = std::mem::take(&mut self.set).union(more.set).into();
+        }
+    }
 }
 
 impl Manager {
@@ -42,13 +74,20 @@ impl Manager {
         text
     }
 
-    fn decode(entry: &Value) -> Option<Self> {
+    /// Appliers first, then by time.
+    fn place(&self) -> impl Ord {
+        (self.operation == Operation::Update, &self.time, &self.name, &self.api_version, &self.subresource)
+    }
+
+    fn decode(mut entry: Value) -> Option<Self> {
+        let as_read = entry.get_mut("fieldsV1").map(Value::take);
+        let entry = &entry;
         let operation = match meta::str_at(entry, &["operation"]) {
             "Apply" => Operation::Apply,
             "Update" => Operation::Update,
             _ => return None,
         };
-        let set = match entry.get("fieldsV1") {
+        let set = match &as_read {
             Some(fields) => FieldSet::from_fields_v1(fields)?,
             None => FieldSet::default(),
         };
@@ -60,42 +99,54 @@ impl Manager {
             api_version: text("apiVersion"),
             subresource: text("subresource"),
             time,
-            set,
+            owned: Owned { set, as_read },
         })
     }
 
-    fn encode(&self) -> Value {
-        let mut entry = Map::new();
+    fn encode(self) -> Value {
+        let mut entry = Map::with_capacity(7);
         let operation = match self.operation {
             Operation::Apply => "Apply",
             Operation::Update => "Update",
         };
         if !self.name.is_empty() {
-            entry.insert("manager".into(), self.name.clone().into());
+            entry.insert("manager".into(), self.name.into());
         }
         entry.insert("operation".into(), operation.into());
-        entry.insert("apiVersion".into(), self.api_version.clone().into());
-        if let Some(time) = &self.time {
-            entry.insert("time".into(), time.clone().into());
+        entry.insert("apiVersion".into(), self.api_version.into());
+        if let Some(time) = self.time {
+            entry.insert("time".into(), time.into());
         }
         entry.insert("fieldsType".into(), "FieldsV1".into());
-        entry.insert("fieldsV1".into(), self.set.to_fields_v1());
+        entry.insert("fieldsV1".into(), self.owned.as_read.unwrap_or_else(|| self.owned.set.to_fields_v1()));
         if !self.subresource.is_empty() {
-            entry.insert("subresource".into(), self.subresource.clone().into());
+            entry.insert("subresource".into(), self.subresource.into());
         }
         Value::Object(entry)
     }
 }
 
 /// All entries of an object.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Default)]
 pub(super) struct Managers(pub Vec<Manager>);
 
 impl Managers {
     /// Entries of `obj`; none when they cannot be read.
     pub fn of(obj: &Value) -> Managers {
-        let entries = meta::list_at(obj, &["metadata", "managedFields"]);
-        Managers(entries.iter().map(Manager::decode).collect::<Option<Vec<_>>>().unwrap_or_default())
+        Managers::read(meta::list_at(obj, &["metadata", "managedFields"]).to_vec())
+    }
+
+    /// The same, and `obj` is left without them.
+    pub fn take(obj: &mut Value) -> Managers {
+        let metadata = obj.get_mut("metadata").and_then(Value::as_object_mut);
+        match metadata.and_then(|metadata| metadata.shift_remove("managedFields")) {
+            Some(Value::Array(entries)) => Managers::read(entries),
+            _ => Managers::default(),
+        }
+    }
+
+    fn read(entries: Vec<Value>) -> Managers {
+        Managers(entries.into_iter().map(Manager::decode).collect::<Option<Vec<_>>>().unwrap_or_default())
     }
 
     pub fn position(&self, who: &Manager) -> Option<usize> {
@@ -103,39 +154,35 @@ impl Managers {
     }
 
     pub fn drop_empty(&mut self) {
-        self.0.retain(|m| !m.set.is_empty());
+        self.0.retain(|m| !m.owned.set.is_empty());
     }
 
-    /// Merges the oldest updates when there are too many.
+    /// Merges the oldest updates when there are too many: those of each version into one.
     pub fn cap(&mut self) {
-        let updates = || self.0.iter().filter(|m| m.operation == Operation::Update);
-        if updates().count() <= UPDATE_MANAGERS_MAX {
+        let is_update = |m: &Manager| m.operation == Operation::Update;
+        let mut surplus = self.0.iter().filter(|m| is_update(m)).count().saturating_sub(UPDATE_MANAGERS_MAX);
+        if surplus == 0 {
             return;
         }
-        let mut updaters: Vec<Manager> = updates().cloned().collect();
-        updaters.sort_by(|a, b| a.time.cmp(&b.time).then_with(|| a.name.cmp(&b.name)));
-        let mut left = updaters.len();
-        let mut first_of_version: Vec<Manager> = Vec::new();
-        for old in &updaters {
-            if left <= UPDATE_MANAGERS_MAX {
-                break;
-            }
-            let Some(first) = first_of_version.iter().find(|f| f.api_version == old.api_version).cloned() else {
-                first_of_version.push(old.clone());
+        let mut updaters: Vec<Manager> = self.0.extract_if(.., |m| is_update(m)).collect();
+        updaters.sort_by_cached_key(|m| (m.name != OLD_UPDATES, m.time.clone(), m.name.clone()));
+        let mut oldest: BTreeMap<String, Vec<Manager>> = BTreeMap::new();
+        for updater in updaters {
+            if surplus == 0 {
+                self.0.push(updater);
                 continue;
-            };
-            let bucket = Manager { name: OLD_UPDATES.into(), subresource: String::new(), ..first.clone() };
-            if self.position(&bucket).is_none()
-                && let Some(at) = self.position(&first)
-            {
-                self.0[at] = Manager { set: self.0[at].set.clone(), ..bucket.clone() };
             }
-            let taken = self.position(old).map(|at| self.0.remove(at));
-            if let (Some(taken), Some(at)) = (taken, self.position(&bucket)) {
-                self.0[at].set = self.0[at].set.union(&taken.set);
-                self.0[at].time = taken.time;
+            let of_version = oldest.entry(updater.api_version.clone()).or_default();
+            surplus -= usize::from(!of_version.is_empty());
+            of_version.push(updater);
+        }
+        for mut older in oldest.into_values() {
+            let Some(mut newest) = older.pop() else { continue };
+            if !older.is_empty() {
+                newest.owned.add(older.into_iter().map(|m| m.owned.set).collect::<FieldSet>().into());
+                (newest.name, newest.subresource) = (OLD_UPDATES.into(), String::new());
             }
-            left -= 1;
+            self.0.push(newest);
         }
     }
 
@@ -145,12 +192,8 @@ impl Managers {
             meta::unset(obj, "managedFields");
             return;
         }
-        let rank = |m: &Manager| u8::from(m.operation == Operation::Update);
-        self.0.sort_by(|a, b| {
-            let key = |m: &Manager| (m.time.clone(), m.name.clone(), m.api_version.clone(), m.subresource.clone());
-            rank(a).cmp(&rank(b)).then_with(|| key(a).cmp(&key(b)))
-        });
-        meta::set(obj, "managedFields", Value::Array(self.0.iter().map(Manager::encode).collect()));
+        self.0.sort_by(|a, b| a.place().cmp(&b.place()));
+        meta::set(obj, "managedFields", Value::Array(self.0.into_iter().map(Manager::encode).collect()));
     }
 }
 

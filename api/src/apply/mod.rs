@@ -4,8 +4,10 @@
 //! the live object; a field that another manager owns with another value is a conflict; what the same manager applied
 //! before and leaves out now goes, unless somebody else owns it too. Ordinary writes own what they change.
 
+mod compare;
 mod managers;
 mod path;
+mod set;
 mod typed;
 mod unowned;
 
@@ -13,14 +15,15 @@ use crate::kinds::Kind;
 use crate::meta;
 use crate::schema::TypeDef;
 use crate::status::{Details, Status};
+use compare::{Comparison, compare};
 use jiff::Timestamp;
-use managers::{Manager, Managers};
+use managers::{Manager, Managers, Owned};
 use path::Known;
 use serde_json::{Map, Value, json};
+use set::FieldSet;
 use std::borrow::Cow;
-use typed::Comparison;
+use std::sync::LazyLock;
 
-pub use path::{FieldSet, PathElement};
 pub use unowned::merge;
 
 /// How a manager wrote: the `operation` of a managed fields entry.
@@ -73,10 +76,11 @@ pub fn apply(
         api_version: kind.api_version(),
         subresource: subresource.into(),
         time: managers::stamp(now),
-        set: FieldSet::default(),
+        owned: Owned::default(),
     };
     let ignored = reset_fields(kind, subresource);
-    let base = live.cloned().unwrap_or_else(|| json!({"apiVersion": kind.api_version(), "kind": kind.kind}));
+    let nothing = || Cow::Owned(json!({"apiVersion": kind.api_version(), "kind": kind.kind}));
+    let base = live.map_or_else(nothing, Cow::Borrowed);
     let request = Request { schema, ignored: &ignored, live: &base, applied, who: &who };
     match request.carry_out(force) {
         // kubectl may take over what its own client-side apply wrote.
@@ -103,46 +107,35 @@ type Conflict = (Manager, FieldSet);
 impl Request<'_> {
     fn carry_out(&self, force: bool) -> Result<Value, Vec<Conflict>> {
         let known = Known::Type(self.schema);
-        let mut managers = Managers::of(self.live);
-        let before = managers.clone();
-        let live = without_managed_fields(self.live);
+        let mut live = self.live.clone();
+        let mut managers = Managers::take(&mut live);
         if managers.0.is_empty() {
-            let all = Manager {
+            let all = compare(known, &new_object(self.schema, "", ""), &live, self.ignored).written;
+            managers.0.push(Manager {
                 name: BEFORE_FIRST_APPLY.into(),
                 operation: Operation::Update,
                 subresource: String::new(),
-                set: strip(&own_update(known, &new_object(self.schema, "", ""), &live, self.ignored)),
+                owned: all.difference(&NOBODYS).into(),
                 ..self.who.clone()
-            };
-            managers.0.push(all);
-            managers.drop_empty();
+            });
         }
-        let merged = typed::merge(known, Some(&live), Some(self.applied)).unwrap_or_else(|| live.clone());
+        let mut merged = typed::merge(known, Some(&live), Some(self.applied)).unwrap_or_else(|| live.clone());
         let set = typed::field_set(known, self.applied).without_below(self.ignored);
-        let last = managers.position(self.who).map(|at| managers.0[at].set.clone());
-        let mine = Manager { set, ..self.who.clone() };
-        match managers.position(self.who) {
-            Some(at) => managers.0[at] = Manager { time: managers.0[at].time.clone(), ..mine },
-            None => managers.0.push(mine),
+        let last = managers.position(self.who).map(|at| managers.0.remove(at));
+        if let Some(last) = &last {
+            merged = prune(known, merged, &managers, last.owned.set(), &set);
         }
-        let merged = prune(known, &merged, &managers, last.as_ref());
-        let changed = typed::compare(known, &live, &merged).without_below(self.ignored);
-        give_way(&mut managers, self.who, &changed, force)?;
-        for entry in &mut managers.0 {
-            entry.set = strip(&entry.set);
-        }
+        give_way(&mut managers, self.who, &compare(known, &live, &merged, self.ignored), force)?;
+        managers.0.iter_mut().for_each(|entry| entry.owned.take_out(&NOBODYS));
+        let set = set.difference(&NOBODYS);
+        managers.0.push(match last.filter(|last| *last.owned.set() == set && meta::equal(&merged, &live)) {
+            Some(unchanged) => Manager { api_version: self.who.api_version.clone(), ..unchanged },
+            None => Manager { owned: set.into(), ..self.who.clone() },
+        });
         managers.drop_empty();
-        let mine_now = managers.position(self.who).map(|at| &managers.0[at].set);
-        let mine_before = before.position(self.who).map(|at| &before.0[at].set);
-        if (merged != live || mine_now != mine_before)
-            && let Some(at) = managers.position(self.who)
-        {
-            managers.0[at].time = self.who.time.clone();
-        }
         managers.cap();
-        let mut out = merged;
-        managers.write(&mut out);
-        Ok(out)
+        managers.write(&mut merged);
+        Ok(merged)
     }
 
     /// Whether all conflicts are fields that client-side apply set, and that are still as it set them.
@@ -153,18 +146,17 @@ impl Request<'_> {
         if !typed::check(known, &last).is_empty() {
             return false;
         }
-        let Comparison { added, removed, modified } = typed::compare(known, &last, &without_managed_fields(self.live));
-        let allowed = typed::field_set(known, &last).difference(&modified).difference(&added).difference(&removed);
-        conflicts.iter().all(|(_, set)| set.difference(&allowed).is_empty())
+        let Comparison { written, removed } = compare(known, &last, self.live, &FieldSet::default());
+        let allowed = typed::field_set(known, &last).difference(&written).difference(&removed);
+        conflicts.iter().all(|(_, set)| set.intersection(&allowed) == *set)
     }
 }
 
 /// Takes what `who` changes away from the others; without `force`, taking is a conflict.
 fn give_way(managers: &mut Managers, who: &Manager, changed: &Comparison, force: bool) -> Result<(), Vec<Conflict>> {
-    let taken = changed.modified.union(&changed.added);
     let mut conflicts: Vec<Conflict> = Vec::new();
     for entry in managers.0.iter().filter(|m| !m.is_same(who)) {
-        let both = entry.set.intersection(&taken);
+        let both = entry.owned.set().intersection(&changed.written);
         if !both.is_empty() {
             conflicts.push((entry.clone(), both));
         }
@@ -174,32 +166,23 @@ fn give_way(managers: &mut Managers, who: &Manager, changed: &Comparison, force:
         return Err(conflicts);
     }
     for entry in managers.0.iter_mut().filter(|m| !m.is_same(who)) {
-        entry.set.take_out(&taken);
-        entry.set.take_out(&changed.removed);
+        entry.owned.take_out(&changed.written);
+        entry.owned.take_out(&changed.removed);
     }
-    managers.drop_empty();
     Ok(())
 }
 
-/// Removes what the manager applied last time and does not apply now, unless somebody owns it.
-fn prune(known: Known, merged: &Value, managers: &Managers, last: Option<&FieldSet>) -> Value {
-    let Some(last) = last.filter(|l| !l.is_empty()) else { return merged.clone() };
-    let left = |value: Option<Value>| value.unwrap_or_else(|| Value::Object(Map::new()));
+/// Removes what the manager applied `last` time and does not apply `now`, unless one of the `others` owns it.
+fn prune(known: Known, merged: Value, others: &Managers, last: &FieldSet, now: &FieldSet) -> Value {
+    if last.intersection(now) == *last {
+        return merged;
+    }
+    let without = |gone: &FieldSet| typed::remove(known, &merged, gone).unwrap_or_else(|| Value::Object(Map::new()));
     let paths = |value: &Value| typed::field_set(known, value).with_named_fields(known);
-    let last = last.with_named_fields(known);
-    let mut pruned = left(typed::remove(known, merged, &last));
-    let all = paths(merged);
-    let owned = managers.0.iter().fold(FieldSet::default(), |all, m| all.union(&m.set)).with_named_fields(known);
-    let unowned = all.difference(&paths(&pruned).union(&owned));
-    pruned = left(typed::remove(known, merged, &unowned));
-    let gone = all.difference(&paths(&pruned)).intersection(&last);
-    left(typed::remove(known, merged, &gone))
-}
-
-/// The fields that a write which turned `old` into `new` owns.
-fn own_update(known: Known, old: &Value, new: &Value, ignored: &FieldSet) -> FieldSet {
-    let changed = typed::compare(known, old, new).without_below(ignored);
-    changed.modified.union(&changed.added)
+    let (last, all) = (last.clone().with_named_fields(known), paths(&merged));
+    let owned: FieldSet = others.0.iter().map(|m| m.owned.set()).chain([now]).cloned().collect();
+    let unowned = all.clone().difference(&paths(&without(&last))).difference(&owned.with_named_fields(known));
+    without(&all.difference(&paths(&without(&unowned))).intersection(&last))
 }
 
 /// Records in `new.metadata.managedFields` what an ordinary write changed.
@@ -218,70 +201,68 @@ pub fn track_update(
 ) {
     let Some(schema) = kind.schema() else { return };
     let known = Known::Type(schema);
-    let before = || old.map(Managers::of).unwrap_or_default();
-    let mut managers = if subresource.is_empty() && managers::is_reset(new) {
-        Managers::default()
-    } else {
-        let given = if subresource.is_empty() { Managers::of(new) } else { Managers::default() };
-        if given.0.is_empty() { before() } else { given }
-    };
-    meta::unset(new, "managedFields");
+    let mut managers = managers_before(old, new, subresource);
     // An object that nobody tracks is not tracked by an update either.
     if managers.0.is_empty() && old.is_some() {
         return;
     }
-    let mut ignored = reset_fields(kind, subresource);
-    ignored.insert(&["metadata", "managedFields"].map(|name| PathElement::Field(name.into())));
+    let ignored = reset_fields(kind, subresource).union(FieldSet::of(&["metadata", "managedFields"]));
     let before = match old {
         Some(old) => Cow::Borrowed(old),
         None => Cow::Owned(new_object(schema, meta::api_version(new), meta::kind(new))),
     };
-    let changed = typed::compare(known, &before, new).without_below(&ignored);
-    let taken = changed.modified.union(&changed.added);
-    let who = Manager {
+    let changed = compare(known, &before, new, &ignored);
+    let mut who = Manager {
         name: manager.into(),
         operation,
         api_version: meta::api_version(new).into(),
         subresource: subresource.into(),
         time: managers::stamp(now),
-        set: strip(&taken),
+        owned: Owned::default(),
     };
-    for entry in &mut managers.0 {
-        entry.set.take_out(&taken);
-        entry.set.take_out(&changed.removed);
-    }
-    if !who.set.is_empty() {
-        match managers.position(&who) {
-            Some(at) => {
-                let set = managers.0[at].set.union(&who.set);
-                managers.0[at] = Manager { set, ..who };
-            }
-            None => managers.0.push(who),
+    let own = managers.position(&who);
+    for (at, entry) in managers.0.iter_mut().enumerate() {
+        entry.owned.take_out(&changed.removed);
+        if Some(at) != own {
+            entry.owned.take_out(&changed.written);
         }
+    }
+    who.owned = changed.written.difference(&NOBODYS).into();
+    match own.map(|at| &mut managers.0[at]) {
+        _ if who.owned.set().is_empty() => {}
+        Some(entry) => {
+            entry.owned.add(who.owned);
+            (entry.time, entry.api_version) = (who.time, who.api_version);
+        }
+        None => managers.0.push(who),
     }
     managers.drop_empty();
     managers.cap();
     managers.write(new);
 }
 
+/// The entries that a write begins with: what it says itself, which it may on the object's own path; else the old ones. `new` is left without any.
+fn managers_before(old: Option<&Value>, new: &mut Value, subresource: &str) -> Managers {
+    let is_reset = subresource.is_empty() && managers::is_reset(new);
+    let path = ["metadata", "managedFields"];
+    let both = old.and_then(|old| meta::at(old, &path)).zip(meta::at(new, &path));
+    if !subresource.is_empty() && !both.is_some_and(|(old, new)| meta::equal(old, new)) {
+        meta::unset(new, "managedFields");
+    }
+    match (Managers::take(new), old) {
+        (given, Some(old)) if given.0.is_empty() && !is_reset => Managers::of(old),
+        (given, _) => given,
+    }
+}
+
 /// Puts the old times back when nothing but times in `managedFields` changed, so that a write without effect is none.
 pub fn restore_times_if_unchanged(old: &Value, new: &mut Value) {
-    let same = |old: &Value, new: &Value, but: &[&str]| match (old.as_object(), new.as_object()) {
-        (Some(old), Some(new)) => {
-            let counted = |map: &Map<String, Value>| map.keys().filter(|k| !but.contains(&k.as_str())).count();
-            counted(old) == counted(new)
-                && old.iter().all(|(key, value)| but.contains(&key.as_str()) || new.get(key) == Some(value))
-        }
-        _ => old == new,
-    };
-    let metadata = |obj: &'_ Value| obj.get("metadata").cloned().unwrap_or(Value::Null);
-    if !same(old, new, &["metadata"]) {
+    let (was, is) = (&old["metadata"], &new["metadata"]);
+    if !meta::equal_but(was, is, &["managedFields", "resourceVersion"]) || !meta::equal_but(old, new, &["metadata"]) {
         return;
     }
-    let (was, is) = (metadata(old), metadata(new));
-    let (before, after) = (meta::list_at(&was, &["managedFields"]), meta::list_at(&is, &["managedFields"]));
-    let same_managers = before.len() == after.len() && before.iter().zip(after).all(|(a, b)| same(a, b, &["time"]));
-    if same_managers && same(&was, &is, &["managedFields", "resourceVersion"]) {
+    let (before, after) = (meta::list_at(was, &["managedFields"]), meta::list_at(is, &["managedFields"]));
+    if before.len() == after.len() && before.iter().zip(after).all(|(a, b)| meta::equal_but(a, b, &["time"])) {
         *new = old.clone();
     }
 }
@@ -294,14 +275,8 @@ fn new_object(schema: &TypeDef, api_version: &str, kind: &str) -> Value {
     obj
 }
 
-fn without_managed_fields(obj: &Value) -> Value {
-    let mut out = obj.clone();
-    meta::unset(&mut out, "managedFields");
-    out
-}
-
 /// Fields that are the server's, or that name the object: nobody owns them.
-fn strip(set: &FieldSet) -> FieldSet {
+static NOBODYS: LazyLock<FieldSet> = LazyLock::new(|| {
     const METADATA: [&str; 9] = [
         "name",
         "namespace",
@@ -313,37 +288,22 @@ fn strip(set: &FieldSet) -> FieldSet {
         "managedFields",
         "resourceVersion",
     ];
-    let field = |name: &str| PathElement::Field(name.into());
-    let mut server = FieldSet::default();
-    for name in ["apiVersion", "kind", "metadata"] {
-        server.insert(&[field(name)]);
-    }
-    for name in METADATA {
-        server.insert(&[field("metadata"), field(name)]);
-    }
-    set.difference(&server)
-}
+    let outer = ["apiVersion", "kind", "metadata"].map(|name| FieldSet::of(&[name]));
+    outer.into_iter().chain(METADATA.map(|name| FieldSet::of(&["metadata", name]))).collect()
+});
 
 /// Fields that a path cannot write.
 fn reset_fields(kind: &Kind, subresource: &str) -> FieldSet {
-    let field = |name: &str| PathElement::Field(name.into());
-    let mut out = FieldSet::default();
     match subresource {
-        "" | "scale" | "ephemeralcontainers" | "resize" if kind.has_status() => out.insert(&[field("status")]),
+        "" | "scale" | "ephemeralcontainers" | "resize" if kind.has_status() => FieldSet::of(&["status"]),
         "status" => {
-            out.insert(&[field("spec")]);
-            if !kind.is_of_kubernetes() {
-                out.insert(&[field("metadata")]);
-            }
-            kind.rules.status_resets().iter().for_each(|name| out.insert(&[field("metadata"), field(name)]));
+            let some = kind.rules.status_resets().iter().map(|name| FieldSet::of(&["metadata", name]));
+            let all = (!kind.is_of_kubernetes()).then(|| FieldSet::of(&["metadata"]));
+            some.chain(all).chain([FieldSet::of(&["spec"])]).collect()
         }
-        "approval" => {
-            out.insert(&[field("spec")]);
-            out.insert(&[field("status"), field("certificate")]);
-        }
-        _ => {}
+        "approval" => FieldSet::of(&["spec"]).union(FieldSet::of(&["status", "certificate"])),
+        _ => FieldSet::default(),
     }
-    out
 }
 
 /// Keeps the annotation of client-side apply in step, for objects that have it.

@@ -1,20 +1,22 @@
-//! Walks over typed values: which paths a value sets, what changed between two, how one merges into another.
+//! Walks over typed values: which paths a value sets, and how one merges into another.
 //!
 //! Granular maps and keyed lists are walked into; scalars, atomic values and values of any form are leaves.
 
-use super::path::{FieldSet, Known, PathElement};
+use super::path::{Known, PathElement};
+use super::set::{Branch, FieldSet};
 use crate::schema::{Absent, ListOwnership, ListShape, Shape};
 use serde_json::{Map, Value};
+use std::collections::{HashMap, HashSet};
 
 /// How a place is treated.
-enum Form<'a> {
+pub(super) enum Form<'a> {
     Leaf,
     Map,
     List(&'a ListShape),
 }
 
 /// `one` and `other` are the values of the place, before and after, where it has them.
-fn form<'k>(known: Known<'k>, one: Option<&Value>, other: Option<&Value>) -> Form<'k> {
+pub(super) fn form<'k>(known: Known<'k>, one: Option<&Value>, other: Option<&Value>) -> Form<'k> {
     match known {
         Known::Open if [one, other].into_iter().flatten().all(Value::is_object) => Form::Map,
         Known::Open => Form::Leaf,
@@ -29,7 +31,7 @@ fn form<'k>(known: Known<'k>, one: Option<&Value>, other: Option<&Value>) -> For
 }
 
 /// The element that names an item of a list.
-fn element(list: &ListShape, item: &Value) -> PathElement {
+pub(super) fn element(list: &ListShape, item: &Value) -> PathElement {
     match &list.ownership {
         ListOwnership::Map(keys) => {
             let mut pairs: Vec<(String, Value)> = Vec::with_capacity(keys.len());
@@ -42,7 +44,7 @@ fn element(list: &ListShape, item: &Value) -> PathElement {
             pairs.sort_by(|a, b| a.0.cmp(&b.0));
             PathElement::Key(pairs)
         }
-        _ => PathElement::Value(item.clone()),
+        _ => PathElement::Value(item.clone().into()),
     }
 }
 
@@ -57,20 +59,12 @@ fn key_default(item: &Shape, key: &str) -> Option<Value> {
     }
 }
 
-fn members(value: Option<&Value>) -> Option<&Map<String, Value>> {
+pub(super) fn members(value: Option<&Value>) -> Option<&Map<String, Value>> {
     value.and_then(Value::as_object)
 }
 
-fn items(value: Option<&Value>) -> Option<&Vec<Value>> {
+pub(super) fn items(value: Option<&Value>) -> Option<&Vec<Value>> {
     value.and_then(Value::as_array)
-}
-
-fn has_members(value: Option<&Value>) -> bool {
-    members(value).is_some_and(|members| !members.is_empty())
-}
-
-fn has_items(value: Option<&Value>) -> bool {
-    items(value).is_some_and(|items| !items.is_empty())
 }
 
 fn is_empty_map(value: &Value) -> bool {
@@ -139,17 +133,16 @@ fn check_at(known: Known, value: &Value, path: &mut Vec<PathElement>, found: &mu
 }
 
 fn check_list(shape: &ListShape, list: &[Value], path: &mut Vec<PathElement>, found: &mut Vec<String>) {
-    let mut seen: Vec<PathElement> = Vec::new();
+    let mut seen = HashSet::new();
     for (i, item) in list.iter().enumerate() {
         if shape.ownership == ListOwnership::Atomic {
             path.push(PathElement::Index(i));
         } else {
             let name = element(shape, item);
-            if seen.contains(&name) {
+            if !seen.insert(name.clone()) {
                 let at: String = path.iter().map(|e| e.to_string()).collect();
                 found.push(format!("{at}: duplicate entries for key {name}"));
             }
-            seen.push(name.clone());
             path.push(name);
         }
         check_at(Known::of(&shape.item), item, path, found);
@@ -170,156 +163,23 @@ fn go_value(value: &Value) -> String {
 
 /// The paths that a value sets.
 pub(super) fn field_set(known: Known, value: &Value) -> FieldSet {
-    let mut set = FieldSet::default();
-    collect(known, value, &mut Vec::new(), &mut set);
-    set
-}
-
-fn collect(known: Known, value: &Value, path: &mut Vec<PathElement>, set: &mut FieldSet) {
     match form(known, Some(value), None) {
-        Form::Leaf => set.insert(path),
+        Form::Leaf => FieldSet::default(),
         Form::Map => {
-            for (key, member) in members(Some(value)).into_iter().flatten() {
-                let name = PathElement::Field(key.clone());
-                let below = known.step(&name);
-                path.push(name);
-                collect(below, member, path, set);
-                let named = matches!(known, Known::Type(def) if def.field(key).is_some());
-                if member.is_null() || is_empty_map(member) || !named {
-                    set.insert(path);
-                }
-                path.pop();
-            }
+            let branch = |(key, member): (&String, &Value)| {
+                let below = known.field(key);
+                let is_named = matches!(known, Known::Type(def) if def.field(key).is_some());
+                let is_leaf = matches!(form(below, Some(member), None), Form::Leaf);
+                let is_member = is_leaf || member.is_null() || is_empty_map(member) || !is_named;
+                Branch { element: PathElement::Field(key.clone()), is_member, below: field_set(below, member) }
+            };
+            members(Some(value)).into_iter().flatten().map(branch).collect()
         }
         Form::List(list) => {
-            for item in items(Some(value)).into_iter().flatten() {
-                path.push(element(list, item));
-                collect(Known::of(&list.item), item, path, set);
-                set.insert(path);
-                path.pop();
-            }
+            let below = |item| field_set(Known::of(&list.item), item);
+            let branch = |item| Branch { element: element(list, item), is_member: true, below: below(item) };
+            items(Some(value)).into_iter().flatten().map(branch).collect()
         }
-    }
-}
-
-/// What differs between two values.
-#[derive(Debug, Default)]
-pub(super) struct Comparison {
-    pub added: FieldSet,
-    pub removed: FieldSet,
-    pub modified: FieldSet,
-}
-
-impl Comparison {
-    /// Notes of one place whether something was and is there, and whether that differs.
-    fn note(&mut self, path: &[PathElement], was: bool, is: bool, differs: bool) {
-        match (was, is) {
-            (false, true) => self.added.insert(path),
-            (true, false) => self.removed.insert(path),
-            (true, true) if differs => self.modified.insert(path),
-            _ => {}
-        }
-    }
-
-    pub fn without_below(&self, ignored: &FieldSet) -> Comparison {
-        Comparison {
-            added: self.added.without_below(ignored),
-            removed: self.removed.without_below(ignored),
-            modified: self.modified.without_below(ignored),
-        }
-    }
-}
-
-pub(super) fn compare(known: Known, old: &Value, new: &Value) -> Comparison {
-    let mut out = Comparison::default();
-    compare_at(known, Some(old), Some(new), &mut Vec::new(), &mut out);
-    out
-}
-
-fn compare_at(
-    known: Known,
-    old: Option<&Value>,
-    new: Option<&Value>,
-    path: &mut Vec<PathElement>,
-    out: &mut Comparison,
-) {
-    // Most of an object stays as it was.
-    if old.is_some() && old == new {
-        return;
-    }
-    let differs = match form(known, old, new) {
-        Form::Map if has_members(old) || has_members(new) => {
-            compare_members(known, members(old), members(new), path, out);
-            false
-        }
-        Form::List(list) if has_items(old) || has_items(new) => {
-            compare_items(list, items(old), items(new), path, out);
-            false
-        }
-        // What is empty in both is a leaf, whatever it could hold.
-        _ => old.zip(new).is_some_and(|(a, b)| !equal(a, b)),
-    };
-    out.note(path, old.is_some(), new.is_some(), differs);
-}
-
-fn compare_members(
-    known: Known,
-    old: Option<&Map<String, Value>>,
-    new: Option<&Map<String, Value>>,
-    path: &mut Vec<PathElement>,
-    out: &mut Comparison,
-) {
-    let keys = old.into_iter().flatten().map(|(k, _)| k);
-    let more = new.into_iter().flatten().map(|(k, _)| k).filter(|k| old.is_none_or(|old| !old.contains_key(*k)));
-    for key in keys.chain(more) {
-        let name = PathElement::Field(key.clone());
-        let below = known.step(&name);
-        path.push(name);
-        compare_at(below, old.and_then(|m| m.get(key)), new.and_then(|m| m.get(key)), path, out);
-        path.pop();
-    }
-}
-
-/// The items of a list with their names.
-fn named<'a>(list: &ListShape, items: Option<&'a Vec<Value>>) -> Vec<(PathElement, &'a Value)> {
-    items.into_iter().flatten().map(|item| (element(list, item), item)).collect()
-}
-
-/// The items of one name.
-fn all_of<'a>(items: &[(PathElement, &'a Value)], name: &PathElement) -> Vec<&'a Value> {
-    items.iter().filter(|(n, _)| n == name).map(|(_, item)| *item).collect()
-}
-
-fn compare_items(
-    list: &ListShape,
-    old: Option<&Vec<Value>>,
-    new: Option<&Vec<Value>>,
-    path: &mut Vec<PathElement>,
-    out: &mut Comparison,
-) {
-    let (old, new) = (named(list, old), named(list, new));
-    let mut seen: Vec<&PathElement> = Vec::new();
-    for (name, _) in old.iter().chain(&new) {
-        if seen.contains(&name) {
-            continue;
-        }
-        seen.push(name);
-        path.push(name.clone());
-        let (was, is) = (all_of(&old, name), all_of(&new, name));
-        if was.len() > 1 || is.len() > 1 {
-            // Items that cannot be told apart are owned as one.
-            out.note(path, !was.is_empty(), !is.is_empty(), was != is);
-        } else {
-            compare_at(Known::of(&list.item), was.first().copied(), is.first().copied(), path, out);
-        }
-        path.pop();
-    }
-}
-
-fn equal(a: &Value, b: &Value) -> bool {
-    match (a, b) {
-        (Value::Number(x), Value::Number(y)) => x == y || x.as_f64() == y.as_f64(),
-        _ => a == b,
     }
 }
 
@@ -327,6 +187,7 @@ fn equal(a: &Value, b: &Value) -> bool {
 pub(super) fn merge(known: Known, live: Option<&Value>, config: Option<&Value>) -> Option<Value> {
     let leaf = || config.or(live).cloned();
     match form(known, live, config) {
+        _ if live.is_none() || config.is_none() => leaf(),
         Form::Leaf => leaf(),
         Form::Map => {
             let (a, b) = (members(live), members(config));
@@ -337,7 +198,7 @@ pub(super) fn merge(known: Known, live: Option<&Value>, config: Option<&Value>) 
             let keys = a.into_iter().flatten().map(|(k, _)| k);
             let more = b.into_iter().flatten().map(|(k, _)| k).filter(|k| a.is_none_or(|a| !a.contains_key(*k)));
             for key in keys.chain(more) {
-                let below = known.step(&PathElement::Field(key.clone()));
+                let below = known.field(key);
                 if let Some(merged) = merge(below, a.and_then(|m| m.get(key)), b.and_then(|m| m.get(key))) {
                     out.insert(key.clone(), merged);
                 }
@@ -360,33 +221,33 @@ fn merge_lists(list: &ListShape, live: &[Value], config: &[Value]) -> Vec<Value>
     let left: Vec<PathElement> = live.iter().map(|i| element(list, i)).collect();
     let right: Vec<PathElement> = config.iter().map(|i| element(list, i)).collect();
     let item = Known::of(&list.item);
-    let find = |names: &[PathElement], from: &'_ [Value], name: &PathElement| {
-        names.iter().position(|n| n == name).and_then(|i| from.get(i).cloned())
-    };
-    let mut shared = right.iter().filter(|name| left.contains(name));
+    // Backwards: of several with one name the first counts.
+    let in_live: HashMap<&PathElement, &Value> = left.iter().zip(live).rev().collect();
+    let in_config: HashSet<&PathElement> = right.iter().collect();
+    let mut shared = right.iter().filter(|name| in_live.contains_key(name));
     let mut next_shared = shared.next();
-    let mut done: Vec<&PathElement> = Vec::new();
+    let mut done = HashSet::new();
     let mut out = Vec::with_capacity(left.len().max(right.len()));
     let (mut l, mut r) = (0, 0);
     while l < left.len() || r < right.len() {
         if l < left.len() && r < right.len() {
             let name = &left[l];
             if *name == right[r] {
-                done.push(&right[r]);
-                out.extend(merge(item, find(&left, live, name).as_ref(), config.get(r)));
+                done.insert(&right[r]);
+                out.extend(merge(item, in_live.get(name).copied(), config.get(r)));
                 l += 1;
                 r += 1;
                 next_shared = shared.next();
                 continue;
             }
-            if right.contains(name) && next_shared.is_some_and(|next| next != name) {
+            if in_config.contains(name) && next_shared.is_some_and(|next| next != name) {
                 l += 1;
                 continue;
             }
         }
         if l < left.len() {
             let name = &left[l];
-            if !right.contains(name) {
+            if !in_config.contains(name) {
                 out.push(live[l].clone());
                 l += 1;
                 continue;
@@ -397,8 +258,8 @@ fn merge_lists(list: &ListShape, live: &[Value], config: &[Value]) -> Vec<Value>
         }
         if r < right.len() {
             let name = &right[r];
-            done.push(name);
-            out.extend(merge(item, find(&left, live, name).as_ref(), config.get(r)));
+            done.insert(name);
+            out.extend(merge(item, in_live.get(name).copied(), config.get(r)));
             r += 1;
             if next_shared == Some(name) {
                 next_shared = shared.next();
@@ -419,14 +280,7 @@ pub(super) fn remove(known: Known, value: &Value, gone: &FieldSet) -> Option<Val
             }
             let mut out = Map::new();
             for (key, member) in map {
-                let name = PathElement::Field(key.clone());
-                if gone.has(&name) {
-                    continue;
-                }
-                let left = match gone.child(&name) {
-                    Some(below) if !below.is_empty() => remove(known.step(&name), member, below),
-                    _ => Some(member.clone()),
-                };
+                let left = remove_at(known.field(key), member, gone.branch(&PathElement::Field(key.clone())));
                 if let Some(left) = left {
                     out.insert(key.clone(), left);
                 }
@@ -438,18 +292,18 @@ pub(super) fn remove(known: Known, value: &Value, gone: &FieldSet) -> Option<Val
             if all.is_empty() {
                 return Some(value.clone());
             }
-            let mut out = Vec::new();
-            for item in all {
-                let name = element(list, item);
-                if gone.has(&name) {
-                    continue;
-                }
-                match gone.child(&name) {
-                    Some(below) if !below.is_empty() => out.extend(remove(Known::of(&list.item), item, below)),
-                    _ => out.push(item.clone()),
-                }
-            }
+            let left = |item| remove_at(Known::of(&list.item), item, gone.branch(&element(list, item)));
+            let out: Vec<Value> = all.iter().filter_map(left).collect();
             (!out.is_empty()).then_some(Value::Array(out))
         }
+    }
+}
+
+/// What is left of one member or item.
+fn remove_at(known: Known, value: &Value, gone: Option<&Branch>) -> Option<Value> {
+    match gone {
+        Some(branch) if branch.is_member => None,
+        Some(branch) => remove(known, value, &branch.below),
+        None => Some(value.clone()),
     }
 }

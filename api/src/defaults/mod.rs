@@ -16,6 +16,7 @@ pub(crate) mod workloads;
 pub(crate) use workloads::TEMPLATE_GENERATION;
 
 use crate::kinds::Kind;
+use crate::meta;
 use serde_json::{Map, Value};
 
 /// Fills in what is absent. Applying it twice changes nothing.
@@ -33,7 +34,7 @@ pub fn apply_defaults(kind: &Kind, obj: &mut Value) {
 
 /// Sets `key` unless something is there.
 pub(crate) fn or(map: &mut Map<String, Value>, key: &str, value: impl Into<Value>) {
-    if map.get(key).is_none_or(Value::is_null) {
+    if meta::member(map, key).is_none_or(Value::is_null) {
         map.insert(key.to_string(), value.into());
     }
 }
@@ -55,7 +56,7 @@ pub(crate) fn each(map: &mut Map<String, Value>, key: &str, mut act: impl FnMut(
 }
 
 pub(crate) fn text<'a>(map: &'a Map<String, Value>, key: &str) -> &'a str {
-    map.get(key).and_then(Value::as_str).unwrap_or("")
+    meta::member(map, key).and_then(Value::as_str).unwrap_or("")
 }
 
 pub(crate) fn empty() -> Value {

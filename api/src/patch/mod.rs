@@ -35,12 +35,16 @@ fn merge(target: &mut Value, patch: &Value) {
         *target = Value::Object(Map::new());
     }
     let Value::Object(map) = target else { return };
-    for (key, value) in members {
-        if value.is_null() {
-            map.shift_remove(key);
-        } else {
-            merge(map.entry(key.clone()).or_insert(Value::Null), value);
-        }
+    remove_nulled(map, members);
+    for (key, value) in members.iter().filter(|(_, value)| !value.is_null()) {
+        merge(map.entry(key.clone()).or_insert(Value::Null), value);
+    }
+}
+
+/// Removes what a patch sets to null, all at once: each removal by itself moves the members behind it.
+fn remove_nulled(map: &mut Map<String, Value>, patch: &Map<String, Value>) {
+    if patch.values().any(Value::is_null) {
+        map.retain(|key, _| !patch.get(key).is_some_and(Value::is_null));
     }
 }
 

@@ -3,10 +3,12 @@
 //! The order of a merged list: items that the patch names keep the patch's order, items only the server has keep the
 //! server's, and the two sequences are merged by where the server had them, patch items first in doubt.
 
+use super::remove_nulled;
 use crate::schema::{ListMerge, Shape, TypeDef};
 use crate::status::Status;
 use crate::validate::error::go_quote;
 use serde_json::{Map, Value};
+use std::collections::{HashMap, HashSet};
 
 const DIRECTIVE: &str = "$patch";
 const RETAIN_KEYS: &str = "$retainKeys";
@@ -69,6 +71,7 @@ fn merge_known(map: &mut Map<String, Value>, patch: &Map<String, Value>, known: 
         None => {}
     }
     retain_keys(map, patch)?;
+    remove_nulled(map, patch);
     for (key, value) in patch {
         if key == DIRECTIVE || key == RETAIN_KEYS || key.starts_with(SET_ORDER) {
             continue;
@@ -93,7 +96,6 @@ fn merge_known(map: &mut Map<String, Value>, patch: &Map<String, Value>, known: 
 
 fn merge_member(map: &mut Map<String, Value>, key: &str, value: &Value, known: Known) -> Result<(), Status> {
     if value.is_null() {
-        map.shift_remove(key);
         return Ok(());
     }
     let shape = known.member(key);
@@ -150,7 +152,7 @@ fn without_directives(value: &Value) -> Option<Value> {
 fn retain_keys(map: &mut Map<String, Value>, patch: &Map<String, Value>) -> Result<(), Status> {
     let Some(list) = patch.get(RETAIN_KEYS) else { return Ok(()) };
     let bad = || Status::bad_request("invalid patch format of retainKeys");
-    let keep: Vec<&str> = list.as_array().ok_or_else(bad)?.iter().filter_map(Value::as_str).collect();
+    let keep: HashSet<&str> = list.as_array().ok_or_else(bad)?.iter().filter_map(Value::as_str).collect();
     let stray =
         |(key, value): (&String, &Value)| !key.starts_with('$') && !value.is_null() && !keep.contains(&key.as_str());
     if patch.iter().any(stray) {
@@ -165,6 +167,7 @@ fn delete_from(map: &mut Map<String, Value>, list: &str, gone: &Value) -> Result
         return Err(Status::bad_request("invalid patch format of primitive list"));
     };
     if let Some(Value::Array(have)) = map.get_mut(list) {
+        let gone: HashSet<&Value> = gone.iter().collect();
         have.retain(|item| !gone.contains(item));
     }
     Ok(())
@@ -183,29 +186,28 @@ fn merge_list(have: &[Value], want: &[Value], shape: Option<&Shape>) -> Result<V
         None => Ok(want.iter().filter_map(without_directives).collect()),
         Some((ListMerge::Key(key), item)) => {
             let Some(rest) = apply_item_directives(have, want, key)? else {
-                return Ok(plain_items(want, key));
+                return Ok(plain_items(want));
             };
             let mut merged = rest;
             let mut named = Vec::new();
+            let place = |(at, item): (usize, &Value)| Some((item.get(key.as_ref())?.clone(), at));
+            let mut places: HashMap<Value, usize> = merged.iter().enumerate().rev().filter_map(place).collect();
             for part in want.iter().filter(|i| i.get(DIRECTIVE).is_none()) {
                 let part_map = part.as_object().ok_or_else(|| Status::generic("lists of lists are not supported"))?;
                 let id = key_of(part, key)?;
                 named.push(id.clone());
-                match merged.iter_mut().find(|m| m.get(key.as_ref()) == Some(&id)) {
+                let at = *places.entry(id).or_insert(merged.len());
+                match merged.get_mut(at) {
                     Some(Value::Object(found)) => merge_known(found, part_map, Known::of(Some(item)))?,
                     _ => merged.extend(without_directives(part)),
                 }
             }
-            Ok(in_order(merged, &named, &keys_of(have, key), |v| v.get(key.as_ref()).cloned()))
+            Ok(in_order(merged, &named, &keys_of(have, key), |v| v.get(key.as_ref())))
         }
         Some(_) => {
-            let mut merged = have.to_vec();
-            for item in want {
-                if !merged.contains(item) {
-                    merged.push(item.clone());
-                }
-            }
-            Ok(in_order(merged, want, have, |v| Some(v.clone())))
+            let mut seen: HashSet<&Value> = have.iter().collect();
+            let merged = have.iter().chain(want.iter().filter(|item| seen.insert(item))).cloned().collect();
+            Ok(in_order(merged, want, have, |v| Some(v)))
         }
     }
 }
@@ -233,15 +235,16 @@ fn merge_ordered(
     let ordered = match strategy(shape) {
         Some((ListMerge::Key(key), _)) => {
             let named: Vec<Value> = order.iter().map(|o| key_of(o, key)).collect::<Result<_, _>>()?;
+            let places = places_of(&named);
             let fits = |item: &Value| {
-                item.get(DIRECTIVE).is_some() || item.get(key.as_ref()).is_some_and(|id| named.contains(id))
+                item.get(DIRECTIVE).is_some() || item.get(key.as_ref()).is_some_and(|id| places.contains_key(id))
             };
             if !want.into_iter().flatten().all(fits) {
                 return Err(out_of_order(want, order, list));
             }
-            in_order(merged, &named, &keys_of(&have, key), |v| v.get(key.as_ref()).cloned())
+            in_order(merged, &named, &keys_of(&have, key), |v| v.get(key.as_ref()))
         }
-        _ => in_order(merged, order, &have, |v| Some(v.clone())),
+        _ => in_order(merged, order, &have, |v| Some(v)),
     };
     map.insert(list.to_string(), Value::Array(ordered));
     Ok(())
@@ -268,14 +271,13 @@ fn keys_of(items: &[Value], key: &str) -> Vec<Value> {
 
 /// What is left of `have` after the items `$patch: delete` names; None when a `$patch: replace` item drops it all.
 fn apply_item_directives(have: &[Value], want: &[Value], key: &str) -> Result<Option<Vec<Value>>, Status> {
-    let mut left = have.to_vec();
+    let mut gone = HashSet::new();
     for item in want {
         match item.get(DIRECTIVE) {
             None => {}
             Some(Value::String(s)) if s == "replace" => return Ok(None),
             Some(Value::String(s)) if s == "delete" => {
-                let id = key_of(item, key)?;
-                left.retain(|have| have.get(key) != Some(&id));
+                gone.insert(key_of(item, key)?);
             }
             Some(Value::String(s)) if s == "merge" => {
                 return Err(Status::generic("merging list cannot yet be specified in the patch"));
@@ -283,12 +285,17 @@ fn apply_item_directives(have: &[Value], want: &[Value], key: &str) -> Result<Op
             Some(other) => return Err(Status::generic(format!("unknown patch type found: {other}"))),
         }
     }
-    Ok(Some(left))
+    Ok(Some(have.iter().filter(|item| item.get(key).is_none_or(|id| !gone.contains(id))).cloned().collect()))
 }
 
 /// The items of a list that replaces the server's.
-fn plain_items(want: &[Value], _key: &str) -> Vec<Value> {
+fn plain_items(want: &[Value]) -> Vec<Value> {
     want.iter().filter(|i| i.get(DIRECTIVE).is_none()).filter_map(without_directives).collect()
+}
+
+/// Where each value stands first.
+fn places_of(order: &[Value]) -> HashMap<&Value, usize> {
+    order.iter().enumerate().rev().map(|(at, value)| (value, at)).collect()
 }
 
 /// Merges the items that the patch names (in its order) with those it does not (in the server's order).
@@ -296,13 +303,14 @@ fn in_order(
     items: Vec<Value>,
     patch_order: &[Value],
     server_order: &[Value],
-    id: impl Fn(&Value) -> Option<Value>,
+    id: impl Fn(&Value) -> Option<&Value>,
 ) -> Vec<Value> {
-    let position = |order: &[Value], item: &Value| id(item).and_then(|id| order.iter().position(|o| *o == id));
+    let (patch_order, server_order) = (&places_of(patch_order), &places_of(server_order));
+    let position = |order: &HashMap<&Value, usize>, item: &Value| order.get(id(item)?).copied();
     let (mut named, mut others): (Vec<Value>, Vec<Value>) =
         items.into_iter().partition(|item| position(patch_order, item).is_some());
-    named.sort_by_key(|item| position(patch_order, item));
-    others.sort_by_key(|item| position(server_order, item));
+    named.sort_by_cached_key(|item| position(patch_order, item));
+    others.sort_by_cached_key(|item| position(server_order, item));
     let mut out = Vec::with_capacity(named.len() + others.len());
     let (mut named, mut others) = (named.into_iter().peekable(), others.into_iter().peekable());
     while let (Some(other), Some(name)) = (others.peek(), named.peek()) {

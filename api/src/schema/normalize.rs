@@ -4,7 +4,7 @@
 //! canonical form. Clients see the outcome of this in every answer, so a server that keeps objects as documents has to
 //! do it by rule.
 
-use super::{Absent, Shape, TypeDef};
+use super::{Absent, Field, Shape, TypeDef};
 use crate::quantity::Quantity;
 use crate::{base64, meta};
 use serde_json::{Map, Value};
@@ -19,44 +19,45 @@ impl TypeDef {
     }
 }
 
+/// Goes by the members that are there: a type has many more fields than an object uses.
 fn normalize_object(def: &TypeDef, map: &mut Map<String, Value>) {
-    for field in def.fields.iter().filter(|field| !field.is_kept()) {
-        let name = field.name.as_ref();
-        match map.get_mut(name) {
-            Some(value) if !value.is_null() => {
-                normalize_value(&field.shape, value);
-                let drop = match &field.absent {
-                    Absent::Zero | Absent::Kept { .. } => false,
-                    Absent::Optional => {
-                        is_empty_collection(value) && !matches!(field.shape, Shape::Object(_) | Shape::Any)
-                    }
-                    Absent::Null => is_empty_collection(value) && matches!(field.shape, Shape::List(_) | Shape::Map(_)),
-                    Absent::Omitted | Absent::Default(_) => is_dropped(&field.shape, value),
-                };
-                // An empty list of managers is a request to forget them all, so it stays until that was read.
-                if drop && name != "managedFields" {
-                    absent(field, map);
-                }
+    if def.fields.iter().all(Field::is_kept) {
+        return;
+    }
+    map.retain(|key, value| {
+        let Some(field) = def.field(key).filter(|field| !field.is_kept()) else { return true };
+        if !value.is_null() {
+            normalize_value(&field.shape, value);
+            if !counts_as_absent(field, value) {
+                return true;
             }
-            _ => absent(field, map),
+        }
+        absent(field).map(|instead| *value = instead).is_some()
+    });
+    for field in def.fields.iter().filter(|field| matches!(field.absent, Absent::Zero | Absent::Null)) {
+        if meta::member(map, &field.name).is_none() {
+            map.extend(absent(field).map(|instead| (field.name.to_string(), instead)));
         }
     }
 }
 
-/// Puts what stands for an absent field.
-fn absent(field: &super::Field, map: &mut Map<String, Value>) {
-    let name = field.name.as_ref();
+fn counts_as_absent(field: &Field, value: &Value) -> bool {
+    let is_absent = match &field.absent {
+        Absent::Zero | Absent::Kept { .. } => false,
+        Absent::Optional => is_empty_collection(value) && !matches!(field.shape, Shape::Object(_) | Shape::Any),
+        Absent::Null => is_empty_collection(value) && matches!(field.shape, Shape::List(_) | Shape::Map(_)),
+        Absent::Omitted | Absent::Default(_) => is_dropped(&field.shape, value),
+    };
+    // An empty list of managers is a request to forget them all, so it stays until that was read.
+    is_absent && field.name != "managedFields"
+}
+
+/// What stands for an absent field, if anything does.
+fn absent(field: &Field) -> Option<Value> {
     match &field.absent {
-        Absent::Zero => {
-            map.insert(name.to_string(), zero(&field.shape));
-        }
-        Absent::Null => {
-            map.insert(name.to_string(), Value::Null);
-        }
-        Absent::Omitted | Absent::Optional | Absent::Default(_) => {
-            map.shift_remove(name);
-        }
-        Absent::Kept { .. } => {}
+        Absent::Zero => Some(zero(&field.shape)),
+        Absent::Null => Some(Value::Null),
+        Absent::Omitted | Absent::Optional | Absent::Default(_) | Absent::Kept { .. } => None,
     }
 }
 

@@ -11,8 +11,12 @@ pub(crate) mod service;
 use crate::kinds::{Generation, Kind};
 use crate::meta;
 use serde_json::{Map, Value};
+use std::collections::HashMap;
 
 pub use pod::qos_class;
+
+/// The members of an object that say nothing of what is wanted.
+const NO_INTENT: &[&str] = &["apiVersion", "kind", "metadata", "status"];
 
 /// Makes a new object ready for validation. `metadata.uid` and a generated name must be there already (a Job's selector
 /// is made of them).
@@ -47,11 +51,12 @@ pub fn prepare_for_update(kind: &Kind, new: &mut Value, old: &Value) {
 pub fn prepare_for_status_update(kind: &Kind, new: &mut Value, old: &Value) {
     keep_identity(new, old);
     kind.rules.prepare_status_update(new, old);
-    let keys: Vec<String> = old.as_object().map(|m| m.keys().cloned().collect()).unwrap_or_default();
-    let have: Vec<String> = new.as_object().map(|m| m.keys().cloned().collect()).unwrap_or_default();
-    for key in keys.iter().chain(&have) {
-        if !matches!(key.as_str(), "apiVersion" | "kind" | "metadata" | "status") {
-            set_or_remove(new, key, old.get(key).cloned());
+    if let (Some(new), Some(old)) = (new.as_object_mut(), old.as_object()) {
+        new.retain(|key, _| NO_INTENT.contains(&key.as_str()) || old.contains_key(key));
+        for (key, value) in old.iter().filter(|(key, _)| !NO_INTENT.contains(&key.as_str())) {
+            if !new.get(key).is_some_and(|sent| meta::equal(sent, value)) {
+                new.insert(key.clone(), value.clone());
+            }
         }
     }
     normalize(kind, new);
@@ -68,11 +73,11 @@ pub fn prepare_for_approval(kind: &Kind, new: &mut Value, old: &Value) {
 pub fn prepare_for_resize(kind: &Kind, new: &mut Value, old: &Value) {
     let sent = std::mem::replace(new, old.clone());
     for list in ["containers", "initContainers"] {
-        let wanted = meta::list_at(&sent, &["spec", list]);
+        let wanted = meta::list_at(&sent, &["spec", list]).iter().rev().map(|c| (meta::str_at(c, &["name"]), c));
+        let wanted: HashMap<&str, &Value> = wanted.collect();
         let kept = new.pointer_mut(&format!("/spec/{list}")).and_then(Value::as_array_mut);
         for container in kept.into_iter().flatten() {
-            let name = meta::str_at(container, &["name"]).to_string();
-            let Some(wanted) = wanted.iter().find(|c| meta::str_at(c, &["name"]) == name) else { continue };
+            let Some(wanted) = wanted.get(meta::str_at(container, &["name"])) else { continue };
             for key in ["resources", "resizePolicy"] {
                 set_or_remove(container, key, wanted.get(key).cloned());
             }
@@ -111,20 +116,13 @@ pub fn grace_period(kind: &Kind, obj: &Value, asked: Option<i64>) -> i64 {
 fn changes_intent(counted: Generation, new: &Value, old: &Value) -> bool {
     match counted {
         Generation::Uncounted => false,
-        Generation::Of(places) => places.iter().any(|path| part(new, path) != part(old, path)),
-        Generation::Intent => {
-            without(new, &["apiVersion", "kind", "metadata", "status"])
-                != without(old, &["apiVersion", "kind", "metadata", "status"])
-        }
-        Generation::Content => {
-            without(new, &["apiVersion", "kind", "metadata"]) != without(old, &["apiVersion", "kind", "metadata"])
-        }
+        Generation::Of(places) => places.iter().any(|path| match (part(new, path), part(old, path)) {
+            (Some(new), Some(old)) => !meta::equal(new, old),
+            (new, old) => new != old,
+        }),
+        Generation::Intent => !meta::equal_but(new, old, NO_INTENT),
+        Generation::Content => !meta::equal_but(new, old, &["apiVersion", "kind", "metadata"]),
     }
-}
-
-fn without(object: &Value, keys: &[&str]) -> Value {
-    let members = object.as_object().into_iter().flatten().filter(|(key, _)| !keys.contains(&key.as_str()));
-    Value::Object(members.map(|(key, value)| (key.clone(), value.clone())).collect())
 }
 
 fn part<'a>(obj: &'a Value, path: &str) -> Option<&'a Value> {

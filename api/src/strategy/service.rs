@@ -6,6 +6,7 @@
 use super::{set_member, set_or_remove};
 use crate::meta;
 use serde_json::{Value, json};
+use std::collections::{HashMap, HashSet};
 
 pub(crate) fn create(obj: &mut Value) {
     set_or_remove(obj, "status", None);
@@ -53,12 +54,12 @@ fn keep_allocated(new: &mut Value, old: &Value) {
         }
     }
     if has_node_ports(old) && has_node_ports(new) {
-        let known = meta::list_at(old, &["spec", "ports"]).to_vec();
+        let known = meta::list_at(old, &["spec", "ports"]).iter().map(|port| (meta::str_at(port, &["name"]), port));
+        let known: HashMap<&str, &Value> = known.collect();
         for port in new.pointer_mut("/spec/ports").and_then(Value::as_array_mut).into_iter().flatten() {
             let unset = port.get("nodePort").and_then(Value::as_i64).unwrap_or(0) == 0;
             // By name: the writer may have changed everything else of the port.
-            let same = |k: &&Value| meta::str_at(k, &["name"]) == meta::str_at(port, &["name"]);
-            let found = known.iter().find(same).and_then(|k| k.get("nodePort")).cloned();
+            let found = known.get(meta::str_at(port, &["name"])).and_then(|k| k.get("nodePort")).cloned();
             if let (true, Some(number), Some(map)) = (unset, found, port.as_object_mut()) {
                 map.insert("nodePort".into(), number);
             }
@@ -83,7 +84,7 @@ fn drop_what_the_type_lacks(new: &mut Value, old: &Value) {
         }
     }
     if has_node_ports(old) && !has_node_ports(new) {
-        let known: Vec<Value> =
+        let known: HashSet<Value> =
             meta::list_at(old, &["spec", "ports"]).iter().filter_map(|p| p.get("nodePort").cloned()).collect();
         for port in new.pointer_mut("/spec/ports").and_then(Value::as_array_mut).into_iter().flatten() {
             if let Some(map) = port.as_object_mut()

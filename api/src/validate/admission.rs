@@ -197,14 +197,16 @@ pub(crate) fn resource_rule(errs: &mut Errors, rule: &Value, at: &Path) {
 /// A resource that another one of the list covers says nothing.
 fn wildcards(errs: &mut Errors, resources: &[Value], at: &Path) {
     let given: Vec<&str> = resources.iter().map(|one| one.as_str().unwrap_or_default()).collect();
+    let mut seen = HashSet::new();
     for (i, resource) in given.iter().enumerate() {
         let Some((parent, sub)) = resource.split_once('/') else { continue };
         for covering in [format!("{parent}/*"), format!("*/{sub}")] {
-            if given[..i].contains(&covering.as_str()) {
+            if seen.contains(covering.as_str()) {
                 let detail = format!("if '{covering}' is present, must not specify {resource}");
                 errs.push(FieldError::invalid(at.index(i), *resource, detail));
             }
         }
+        seen.insert(*resource);
     }
     if given.len() > 1 && given.contains(&"*/*") {
         let detail = "if '*/*' is present, must not specify other resources";

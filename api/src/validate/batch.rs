@@ -11,6 +11,7 @@ use crate::meta::{self, names};
 use crate::selector::LabelSelector;
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
+use std::collections::HashSet;
 
 const RULES_MAX: usize = 20;
 const EXIT_CODES_MAX: usize = 255;
@@ -240,11 +241,12 @@ fn exit_codes(errs: &mut Errors, codes: &Value, containers: &[&str], path: &Path
     } else if values.len() > EXIT_CODES_MAX {
         errs.push(FieldError::too_many(&at, values.len(), EXIT_CODES_MAX));
     }
+    let mut seen = HashSet::new();
     for (i, value) in values.iter().enumerate() {
         if *value == 0 && text(codes, "operator") == "In" {
             errs.push(FieldError::invalid(at.index(i), 0, "must not be 0 for the In operator"));
         }
-        if values[..i].contains(value) {
+        if !seen.insert(value) {
             errs.push(FieldError::duplicate(at.index(i), *value));
         }
     }

@@ -6,6 +6,7 @@
 use super::check::{Errors, Path, list, text};
 use super::error::FieldError;
 use serde_json::Value;
+use std::collections::HashSet;
 
 const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
 
@@ -15,7 +16,8 @@ pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value, verdicts: bool
     let (status, before) = (new.get("status").unwrap_or(&null), old.get("status").unwrap_or(&null));
     let path = Path::new("status");
     let conditions = list(status, "conditions");
-    let has = |kind: &str| conditions.iter().any(|c| text(c, "type") == kind);
+    let is_approved = conditions.iter().any(|c| text(c, "type") == "Approved");
+    let mut seen = HashSet::new();
     for (i, condition) in conditions.iter().enumerate() {
         let at = path.child("conditions").index(i);
         let (kind, value) = (text(condition, "type"), text(condition, "status"));
@@ -30,10 +32,10 @@ pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value, verdicts: bool
                 errs.push(FieldError::not_supported(at.child("status"), value, &["False", "True", "Unknown"]))
             }
         }
-        if conditions[..i].iter().any(|c| text(c, "type") == kind) {
+        if !seen.insert(kind) {
             errs.push(FieldError::duplicate(at.child("type"), kind));
         }
-        if kind == "Denied" && has("Approved") {
+        if kind == "Denied" && is_approved {
             errs.push(FieldError::invalid(
                 at.child("type"),
                 kind,

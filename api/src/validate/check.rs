@@ -3,6 +3,7 @@
 use super::error::FieldError;
 use crate::meta;
 use serde_json::Value;
+use std::collections::HashSet;
 
 /// The path of a field, for messages: `spec.containers[0].name`.
 #[derive(Debug, Clone)]
@@ -13,13 +14,13 @@ impl Path {
         Path(root.into())
     }
     pub fn child(&self, name: &str) -> Path {
-        if self.0.is_empty() { Path(name.into()) } else { Path(format!("{}.{name}", self.0)) }
+        if self.0.is_empty() { Path(name.into()) } else { Path([&self.0, ".", name].concat()) }
     }
     pub fn index(&self, i: usize) -> Path {
-        Path(format!("{}[{i}]", self.0))
+        self.key(&i.to_string())
     }
     pub fn key(&self, key: &str) -> Path {
-        Path(format!("{}[{key}]", self.0))
+        Path([&self.0, "[", key, "]"].concat())
     }
 }
 
@@ -38,15 +39,20 @@ pub(crate) type Errors = Vec<FieldError>;
 
 /// The string at a member, empty when absent.
 pub(crate) fn text<'a>(obj: &'a Value, key: &str) -> &'a str {
-    obj.get(key).and_then(Value::as_str).unwrap_or("")
+    meta::at(obj, &[key]).and_then(Value::as_str).unwrap_or("")
+}
+
+/// The strings that the items of a list have at a member. A list may be as long as a body: what is asked for each of its items is asked of a set.
+pub(crate) fn texts<'a>(items: &'a [Value], key: &str) -> HashSet<&'a str> {
+    items.iter().map(|item| text(item, key)).collect()
 }
 
 pub(crate) fn int(obj: &Value, key: &str) -> Option<i64> {
-    obj.get(key).and_then(Value::as_i64)
+    meta::at(obj, &[key]).and_then(Value::as_i64)
 }
 
 pub(crate) fn flag(obj: &Value, key: &str) -> bool {
-    obj.get(key).and_then(Value::as_bool).unwrap_or(false)
+    meta::at(obj, &[key]).and_then(Value::as_bool).unwrap_or(false)
 }
 
 pub(crate) fn list<'a>(obj: &'a Value, key: &str) -> &'a [Value] {
@@ -55,12 +61,12 @@ pub(crate) fn list<'a>(obj: &'a Value, key: &str) -> &'a [Value] {
 
 /// A member that is there and not null.
 pub(crate) fn some<'a>(obj: &'a Value, key: &str) -> Option<&'a Value> {
-    obj.get(key).filter(|v| !v.is_null())
+    meta::at(obj, &[key]).filter(|v| !v.is_null())
 }
 
 /// The member, null when absent: how a message shows an unset pointer.
 pub(crate) fn shown(obj: &Value, key: &str) -> Value {
-    obj.get(key).cloned().unwrap_or(Value::Null)
+    meta::at(obj, &[key]).cloned().unwrap_or(Value::Null)
 }
 
 /// A value with the keys of its maps in order, as messages show maps.

@@ -6,6 +6,7 @@ use crate::meta::{self, names};
 use crate::quantity::Quantity;
 use serde_json::{Map, Value, json};
 use std::cmp::Ordering;
+use std::collections::HashSet;
 
 /// The most that a ConfigMap or a Secret holds, in bytes.
 const DATA_MAX: usize = 1024 * 1024;
@@ -29,6 +30,7 @@ pub(crate) fn node(errs: &mut Errors, obj: &Value) {
 
 fn taints(errs: &mut Errors, spec: &Value, path: &Path) {
     let all = list(spec, "taints");
+    let mut seen = HashSet::new();
     for (i, taint) in all.iter().enumerate() {
         let at = path.index(i);
         let key = text(taint, "key");
@@ -42,8 +44,7 @@ fn taints(errs: &mut Errors, spec: &Value, path: &Path) {
         } else {
             one_of(errs, taint, "effect", &at, &["NoSchedule", "PreferNoSchedule", "NoExecute"]);
         }
-        let same = |other: &Value| text(other, "key") == key && text(other, "effect") == text(taint, "effect");
-        if all[..i].iter().any(same) {
+        if !seen.insert((key, text(taint, "effect"))) {
             let value = json!({"Key": key, "Value": text(taint, "value"), "Effect": text(taint, "effect"), "TimeAdded": shown(taint, "timeAdded")});
             let mut error = FieldError::duplicate(&at, value);
             error.detail = "taints must be unique by key and effect pair".into();

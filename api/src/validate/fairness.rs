@@ -5,6 +5,7 @@ use super::error::FieldError;
 use crate::fairness;
 use crate::meta::{self, names};
 use serde_json::{Value, json};
+use std::collections::HashSet;
 
 const PRECEDENCE_MAX: i64 = 10_000;
 const QUEUES_MAX: i64 = 10_000_000;
@@ -201,13 +202,12 @@ fn path_problem(path: &str) -> Option<&'static str> {
 /// The conditions of a status, which stand alone where it is written by itself.
 pub(crate) fn conditions(errs: &mut Errors, object: &Value) {
     let path = Path::new("status").child("conditions");
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for (i, condition) in meta::list_at(object, &["status", "conditions"]).iter().enumerate() {
         let (kind, at) = (text(condition, "type"), path.index(i).child("type"));
-        if seen.contains(&kind) {
+        if !seen.insert(kind) {
             errs.push(FieldError::duplicate(&at, kind));
         }
-        seen.push(kind);
         if kind.is_empty() {
             errs.push(FieldError::required(at, "must not be empty"));
         }

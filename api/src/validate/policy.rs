@@ -11,6 +11,7 @@ use crate::quantity::Quantity;
 use serde_json::{Map, Value};
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 fn spec_of(obj: &Value) -> (&Value, Path) {
     (obj.get("spec").unwrap_or(&Value::Null), Path::new("spec"))
@@ -208,6 +209,7 @@ pub(crate) fn quota_update(errs: &mut Errors, new: &Value, old: &Value) {
 pub(crate) fn limit_range(errs: &mut Errors, obj: &Value) {
     let (spec, path) = spec_of(obj);
     let limits = list(spec, "limits");
+    let mut seen = HashSet::new();
     for (i, limit) in limits.iter().enumerate() {
         let at = path.child("limits").index(i);
         let kind = text(limit, "type");
@@ -216,7 +218,7 @@ pub(crate) fn limit_range(errs: &mut Errors, obj: &Value) {
             let detail = "must be a standard limit type or fully qualified";
             errs.push(FieldError::invalid(at.child("type"), kind, detail));
         }
-        if limits[..i].iter().any(|other| text(other, "type") == kind) {
+        if !seen.insert(kind) {
             errs.push(FieldError::duplicate(at.child("type"), kind));
         }
         if kind == "Pod" {

@@ -8,6 +8,7 @@ use super::error::FieldError;
 use super::metadata;
 use crate::meta::{self, names};
 use serde_json::{Value, json};
+use std::collections::HashSet;
 use std::net::IpAddr;
 
 const AFFINITY_SECONDS_MAX: i64 = 86_400;
@@ -91,7 +92,7 @@ fn external_name(errs: &mut Errors, spec: &Value, path: &Path) {
 
 fn ports(errs: &mut Errors, spec: &Value, path: &Path) {
     let all = list(spec, "ports");
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for (i, port) in all.iter().enumerate() {
         let at = path.index(i);
         let name = text(port, "name");
@@ -99,10 +100,8 @@ fn ports(errs: &mut Errors, spec: &Value, path: &Path) {
             errs.push(FieldError::required(at.child("name"), ""));
         } else if !name.is_empty() {
             invalid_all(errs, &at.child("name"), name, names::dns1123_label(name));
-            if seen.contains(&name) {
+            if !seen.insert(name) {
                 errs.push(FieldError::duplicate(at.child("name"), name));
-            } else {
-                seen.push(name);
             }
         }
         let number = int(port, "port").unwrap_or(0);
@@ -113,11 +112,9 @@ fn ports(errs: &mut Errors, spec: &Value, path: &Path) {
             invalid_all(errs, &at.child("appProtocol"), protocol, names::qualified_name(protocol));
         }
     }
+    let mut seen = HashSet::new();
     for (i, port) in all.iter().enumerate() {
-        let same = |other: &&Value| {
-            text(other, "protocol") == text(port, "protocol") && int(other, "port") == int(port, "port")
-        };
-        if all[..i].iter().any(|other| same(&other)) {
+        if !seen.insert((text(port, "protocol"), int(port, "port"))) {
             // As the reference implementation prints what it compares.
             let shown = json!({"Name": "", "Protocol": text(port, "protocol"), "AppProtocol": null,
                 "Port": int(port, "port").unwrap_or(0), "TargetPort": 0, "NodePort": 0});
@@ -171,7 +168,7 @@ fn non_special_ip(errs: &mut Errors, ip: &str, path: &Path) {
 
 fn node_ports(errs: &mut Errors, spec: &Value, path: &Path) {
     let kind = text(spec, "type");
-    let mut seen: Vec<(i64, &str)> = Vec::new();
+    let mut seen = HashSet::new();
     for (i, port) in list(spec, "ports").iter().enumerate() {
         let Some(number) = int(port, "nodePort").filter(|n| *n != 0) else { continue };
         let at = path.child("ports").index(i).child("nodePort");
@@ -180,10 +177,9 @@ fn node_ports(errs: &mut Errors, spec: &Value, path: &Path) {
             continue;
         }
         let key = (number, text(port, "protocol"));
-        if seen.contains(&key) {
+        if !seen.insert(key) {
             errs.push(FieldError::duplicate(at, number));
         }
-        seen.push(key);
     }
 }
 
@@ -272,13 +268,14 @@ fn cluster_ips(errs: &mut Errors, spec: &Value, path: &Path) {
 
 fn ip_families(errs: &mut Errors, spec: &Value, path: &Path) {
     let families = list(spec, "ipFamilies");
+    let mut seen = HashSet::new();
     for (i, family) in families.iter().enumerate() {
         let name = family.as_str().unwrap_or_default();
         let at = path.child("ipFamilies").index(i);
         if !matches!(name, "IPv4" | "IPv6") {
             errs.push(FieldError::not_supported(&at, name, &["IPv4", "IPv6"]));
         }
-        if families[..i].contains(family) {
+        if !seen.insert(family) {
             errs.push(FieldError::duplicate(&at, name));
         }
     }
@@ -494,17 +491,15 @@ fn slice_ports(errs: &mut Errors, obj: &Value) {
         errs.push(FieldError::too_many("ports", ports.len(), SLICE_PORTS_MAX));
         return;
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for (i, port) in ports.iter().enumerate() {
         let at = Path::new("ports").index(i);
         let name = text(port, "name");
         if !name.is_empty() {
             invalid_all(errs, &at.child("name"), name, names::dns1123_label(name));
         }
-        if seen.contains(&name) {
+        if !seen.insert(name) {
             errs.push(FieldError::duplicate(at.child("name"), name));
-        } else {
-            seen.push(name);
         }
         required_one_of(errs, port, "protocol", &at, &["SCTP", "TCP", "UDP"]);
         if let Some(number) = int(port, "port") {

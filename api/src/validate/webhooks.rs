@@ -75,8 +75,9 @@ pub(crate) fn review_versions(errs: &mut Errors, versions: &[Value], at: &Path) 
         return;
     }
     let given: Vec<&str> = versions.iter().map(|version| version.as_str().unwrap_or_default()).collect();
+    let mut seen = HashSet::new();
     for (i, version) in given.iter().enumerate() {
-        if given[..i].contains(version) {
+        if !seen.insert(version) {
             errs.push(FieldError::invalid(at.index(i), *version, "duplicate version"));
         } else {
             invalid_all(errs, &at.index(i), *version, names::dns1035_label(version));

@@ -3,13 +3,14 @@
 use super::idle::PREFIX;
 use crate::kinds::Kind;
 use serde_json::Value;
+use std::collections::HashSet;
 
 /// Warnings about `new`; on an update only about what `old` did not have already.
 pub fn of(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<String> {
     let found = about(kind, new);
     match old {
         Some(old) if !found.is_empty() => {
-            let known = about(kind, old);
+            let known: HashSet<String> = about(kind, old).into_iter().collect();
             found.into_iter().filter(|text| is_of_any_write(text) || !known.contains(text)).collect()
         }
         _ => found,

@@ -12,6 +12,9 @@ use skiff_api::warnings;
 use skiff_store::Term;
 use std::sync::Arc;
 
+/// More than the headers of an answer have room for.
+const WARNINGS_MAX: usize = 256;
+
 /// A request that has been authenticated and authorized, for a kind that exists.
 pub struct Call {
     pub user: UserInfo,
@@ -59,7 +62,7 @@ impl Call {
 
     pub fn warn(&mut self, text: impl Into<String>) {
         let text = text.into();
-        if !self.warnings.contains(&text) {
+        if self.warnings.len() < WARNINGS_MAX && !self.warnings.contains(&text) {
             self.warnings.push(text);
         }
     }

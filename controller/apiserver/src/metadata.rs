@@ -3,10 +3,11 @@
 use crate::call::Call;
 use crate::outside::Outside;
 use jiff::Timestamp;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use skiff_api::Kind;
 use skiff_api::apply;
 use skiff_api::meta;
+use std::collections::HashSet;
 
 /// The characters of generated suffixes: no vowels, so that no words come out.
 const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
@@ -24,7 +25,7 @@ pub fn new_uid(outside: &Outside) -> String {
     let mut b = (u128::from(outside.random()) << 64 | u128::from(outside.random())).to_be_bytes();
     b[6] = b[6] & 0x0f | 0x40;
     b[8] = b[8] & 0x3f | 0x80;
-    let hex: String = b.iter().map(|x| format!("{x:02x}")).collect();
+    let hex = format!("{:032x}", u128::from_be_bytes(b));
     format!("{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
 }
 
@@ -89,15 +90,12 @@ fn order_metadata(object: &mut Value) {
         "finalizers",
     ];
     let Some(metadata) = meta::metadata_mut(object) else { return };
-    let mut old = std::mem::take(metadata);
-    let mut ordered = Map::new();
-    for key in ORDER {
-        if let Some(value) = old.shift_remove(key) {
-            ordered.insert(key.to_string(), value);
-        }
+    let place = |key: &String| ORDER.iter().position(|known| known == key).unwrap_or(ORDER.len());
+    if !metadata.keys().map(place).is_sorted() {
+        let mut members: Vec<_> = std::mem::take(metadata).into_iter().collect();
+        members.sort_by_cached_key(|(key, _)| place(key));
+        *metadata = members.into_iter().collect();
     }
-    ordered.extend(old);
-    *metadata = ordered;
 }
 
 /// Records who wrote which field. The status of an ordinary write is not the writer's: it is dropped later.
@@ -149,13 +147,12 @@ fn untime_scale(kind: &Kind, object: &mut Value, manager: &str) {
 
 /// The same owner twice is one owner; the client is told.
 pub fn dedupe_owners(call: &mut Call, object: &mut Value) {
-    let owners = meta::owner_references(object).to_vec();
-    let mut kept: Vec<Value> = Vec::with_capacity(owners.len());
-    for owner in owners.iter() {
-        if !kept.contains(owner) {
-            kept.push(owner.clone());
-        }
+    let owners = meta::owner_references(object);
+    if owners.len() < 2 {
+        return;
     }
+    let mut seen = HashSet::new();
+    let kept: Vec<Value> = owners.iter().filter(|owner| seen.insert(*owner)).cloned().collect();
     if kept.len() < owners.len() {
         call.warn(
             ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may \

@@ -3,6 +3,7 @@
 mod support;
 
 use serde_json::{Value, json};
+use skiff_apiserver::PatchType;
 use support::Cluster;
 use support::ask::{Question, Reply};
 
@@ -180,5 +181,27 @@ async fn the_published_schema_says_how_to_patch() -> anyhow::Result<()> {
         let selector = &types["io.k8s.api.policy.v1.PodDisruptionBudgetSpec"]["properties"]["selector"];
         assert_eq!(selector["x-kubernetes-patch-strategy"], "replace", "{selector}");
     }
+    Ok(())
+}
+
+/// A rule that looked at every pair of items would take minutes here. (`skiff-api`'s example `wide` tries every list of every kind.)
+#[tokio::test]
+async fn no_list_is_too_long() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let (client, kind) = (cluster.admin(), skiff_api::kinds::by_resource("", "v1", "podtemplates").expect("a kind"));
+    let with = |names: Vec<String>| {
+        let env: Value = names.iter().map(|name| json!({"name": name})).collect();
+        json!({"apiVersion": "v1", "kind": "PodTemplate", "metadata": {"name": "wide"},
+            "template": {"spec": {"containers": [{"name": "c", "image": "x", "env": env}]}}})
+    };
+    let names = |prefix: &'static str| (0..15_000).map(move |n| format!("{prefix}{n}"));
+    let env = |object: &Value| object["template"]["spec"]["containers"][0]["env"].clone();
+    let (forwards, backwards) = (with(names("a").collect()), with(names("a").rev().collect()));
+    cluster.create("", "podtemplates", "default", forwards).await?;
+    let patched = client.patch(&kind, "default", "wide", "", PatchType::Strategic, &backwards).await?;
+    assert!(env(&patched) == env(&backwards), "in the order of the patch");
+
+    let refused = client.update(&kind, "default", with(names("=").collect())).await.expect_err("no names");
+    assert!(refused.message.ends_with(", and 14000 more]"), "not every fault is told");
     Ok(())
 }

@@ -5,6 +5,7 @@
 use crate::defaults::{or, with};
 use crate::kinds::prelude::*;
 use crate::validate::check::{Path, int, list, required, shown};
+use std::collections::HashSet;
 
 pub(super) fn kind() -> Kind {
     Kind::of_kubernetes("certificates.k8s.io", "v1", "CertificateSigningRequest", CertificateSigningRequest)
@@ -117,11 +118,12 @@ fn signing_request(errs: &mut Vec<FieldError>, obj: &Value) {
     if usages.is_empty() {
         errs.push(FieldError::required(path.child("usages"), ""));
     }
+    let mut seen = HashSet::new();
     for (i, usage) in usages.iter().enumerate() {
         let at = path.child("usages").index(i);
         if !usage.as_str().is_some_and(|usage| USAGES.contains(&usage)) {
             errs.push(FieldError::not_supported(at, usage.clone(), USAGES));
-        } else if usages[..i].contains(usage) {
+        } else if !seen.insert(usage) {
             errs.push(FieldError::duplicate(at, usage.clone()));
         }
     }

@@ -4,10 +4,11 @@ use super::{Context, env, probes, resources, security};
 use crate::meta::names;
 use crate::validate::check::{
     Errors, Path, flag, int, invalid_all, list, local_descending_path, one_of_if_set, required, required_one_of, some,
-    text,
+    text, texts,
 };
 use crate::validate::error::FieldError;
 use serde_json::Value;
+use std::collections::HashSet;
 
 pub(crate) fn containers(errs: &mut Errors, context: &Context, path: &Path) {
     let all = list(context.spec, "containers");
@@ -15,7 +16,7 @@ pub(crate) fn containers(errs: &mut Errors, context: &Context, path: &Path) {
         errs.push(FieldError::required(path, ""));
         return;
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for (i, container) in all.iter().enumerate() {
         let at = path.index(i);
         common(errs, container, context, &at);
@@ -27,12 +28,10 @@ pub(crate) fn containers(errs: &mut Errors, context: &Context, path: &Path) {
     host_port_conflicts(errs, all, path);
 }
 
-fn unique_name<'a>(errs: &mut Errors, container: &'a Value, seen: &mut Vec<&'a str>, at: &Path) {
+fn unique_name<'a>(errs: &mut Errors, container: &'a Value, seen: &mut HashSet<&'a str>, at: &Path) {
     let name = text(container, "name");
-    if seen.contains(&name) {
+    if !seen.insert(name) {
         errs.push(FieldError::duplicate(at.child("name"), name));
-    } else {
-        seen.push(name);
     }
 }
 
@@ -48,7 +47,7 @@ fn restart_policy(errs: &mut Errors, container: &Value, at: &Path) {
 pub(crate) fn init_containers(errs: &mut Errors, context: &Context, spec_path: &Path) {
     let path = spec_path.child("initContainers");
     let all = list(context.spec, "initContainers");
-    let mut seen: Vec<&str> = list(context.spec, "containers").iter().map(|c| text(c, "name")).collect();
+    let mut seen = texts(list(context.spec, "containers"), "name");
     for (i, container) in all.iter().enumerate() {
         let at = path.index(i);
         common(errs, container, context, &at);
@@ -85,7 +84,7 @@ pub(crate) fn ephemeral_containers(errs: &mut Errors, context: &Context, spec_pa
         ["ports", "livenessProbe", "readinessProbe", "startupProbe", "lifecycle", "resizePolicy"];
     let path = spec_path.child("ephemeralContainers");
     let others = list(context.spec, "containers").iter().chain(list(context.spec, "initContainers"));
-    let targets: Vec<&str> = others.map(|c| text(c, "name")).collect();
+    let targets: HashSet<&str> = others.map(|c| text(c, "name")).collect();
     let mut seen = targets.clone();
     for (i, container) in list(context.spec, "ephemeralContainers").iter().enumerate() {
         let at = path.index(i);
@@ -138,7 +137,7 @@ fn common(errs: &mut Errors, container: &Value, context: &Context, at: &Path) {
 }
 
 fn ports(errs: &mut Errors, container: &Value, path: &Path) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for (i, port) in list(container, "ports").iter().enumerate() {
         let at = path.index(i);
         let name = text(port, "name");
@@ -146,10 +145,8 @@ fn ports(errs: &mut Errors, container: &Value, path: &Path) {
             let problems = names::port_name(name);
             if !problems.is_empty() {
                 invalid_all(errs, &at.child("name"), name, problems);
-            } else if seen.contains(&name) {
+            } else if !seen.insert(name) {
                 errs.push(FieldError::duplicate(at.child("name"), name));
-            } else {
-                seen.push(name);
             }
         }
         match int(port, "containerPort").unwrap_or(0) {
@@ -164,7 +161,7 @@ fn ports(errs: &mut Errors, container: &Value, path: &Path) {
 }
 
 fn host_port_conflicts(errs: &mut Errors, containers: &[Value], path: &Path) {
-    let mut seen: Vec<String> = Vec::new();
+    let mut seen = HashSet::new();
     for (i, container) in containers.iter().enumerate() {
         for (j, port) in list(container, "ports").iter().enumerate() {
             let Some(number) = int(port, "hostPort").filter(|n| *n != 0) else { continue };
@@ -173,31 +170,30 @@ fn host_port_conflicts(errs: &mut Errors, containers: &[Value], path: &Path) {
                 let at = path.index(i).child("ports").index(j).child("hostPort");
                 errs.push(FieldError::duplicate(at, what));
             } else {
-                seen.push(what);
+                seen.insert(what);
             }
         }
     }
 }
 
 fn mounts(errs: &mut Errors, container: &Value, context: &Context, path: &Path) {
-    let devices = list(container, "volumeDevices");
-    let mut seen: Vec<&str> = Vec::new();
+    let [device_names, device_paths] = ["name", "devicePath"].map(|key| texts(list(container, "volumeDevices"), key));
+    let mut seen = HashSet::new();
     for (i, mount) in list(container, "volumeMounts").iter().enumerate() {
         let at = path.index(i);
         let (name, target) = (text(mount, "name"), text(mount, "mountPath"));
         required(errs, mount, "name", &at);
-        if !context.volumes.iter().any(|(known, _)| known == name) {
+        if !context.volumes.contains_key(name) {
             errs.push(FieldError::not_found(at.child("name"), name));
         }
         required(errs, mount, "mountPath", &at);
-        if seen.contains(&target) {
+        if !seen.insert(target) {
             errs.push(FieldError::invalid(at.child("mountPath"), target, "must be unique"));
         }
-        seen.push(target);
-        if devices.iter().any(|d| text(d, "name") == name) {
+        if device_names.contains(name) {
             errs.push(FieldError::invalid(at.child("name"), name, "must not already exist in volumeDevices"));
         }
-        if devices.iter().any(|d| text(d, "devicePath") == target) {
+        if device_paths.contains(target) {
             let detail = "must not already exist as a path in volumeDevices";
             errs.push(FieldError::invalid(at.child("mountPath"), target, detail));
         }
@@ -244,8 +240,8 @@ fn recursive_read_only(errs: &mut Errors, mount: &Value, path: &Path) {
 }
 
 fn devices(errs: &mut Errors, container: &Value, context: &Context, path: &Path) {
-    let mounts = list(container, "volumeMounts");
-    let (mut seen_names, mut seen_paths): (Vec<&str>, Vec<&str>) = (Vec::new(), Vec::new());
+    let [mount_names, mount_paths] = ["name", "mountPath"].map(|key| texts(list(container, "volumeMounts"), key));
+    let (mut seen_names, mut seen_paths) = (HashSet::new(), HashSet::new());
     for (i, device) in list(container, "volumeDevices").iter().enumerate() {
         let at = path.index(i);
         let (name, target) = (text(device, "name"), text(device, "devicePath"));
@@ -253,9 +249,9 @@ fn devices(errs: &mut Errors, container: &Value, context: &Context, path: &Path)
         if seen_names.contains(&name) {
             errs.push(FieldError::invalid(at.child("name"), name, "must be unique"));
         }
-        match context.volumes.iter().find(|(known, _)| known == name) {
+        match context.volumes.get(name) {
             None => errs.push(FieldError::not_found(at.child("name"), name)),
-            Some((_, false)) => {
+            Some(false) => {
                 let detail = "can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode";
                 errs.push(FieldError::invalid(at.child("name"), name, detail));
             }
@@ -268,28 +264,27 @@ fn devices(errs: &mut Errors, container: &Value, context: &Context, path: &Path)
         if target.split('/').any(|p| p == "..") {
             errs.push(FieldError::invalid(at.child("devicePath"), target, "can not contain backsteps ('..')"));
         } else {
-            seen_paths.push(target);
+            seen_paths.insert(target);
         }
-        if mounts.iter().any(|m| text(m, "name") == name) {
+        if mount_names.contains(name) {
             errs.push(FieldError::invalid(at.child("name"), name, "must not already exist in volumeMounts"));
         }
-        if mounts.iter().any(|m| text(m, "mountPath") == target) {
+        if mount_paths.contains(target) {
             let detail = "must not already exist as a path in volumeMounts";
             errs.push(FieldError::invalid(at.child("devicePath"), target, detail));
         }
-        seen_names.push(name);
+        seen_names.insert(name);
     }
 }
 
 fn resize_policy(errs: &mut Errors, container: &Value, context: &Context, path: &Path) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for (i, policy) in list(container, "resizePolicy").iter().enumerate() {
         let at = path.index(i);
         let resource = text(policy, "resourceName");
-        if seen.contains(&resource) {
+        if !seen.insert(resource) {
             errs.push(FieldError::duplicate(&at, resource));
         }
-        seen.push(resource);
         match resource {
             "" => errs.push(FieldError::required(path, "")),
             "cpu" | "memory" => {}

@@ -15,6 +15,7 @@ use super::error::FieldError;
 use super::metadata;
 use crate::meta::{self, names};
 use serde_json::Value;
+use std::collections::HashMap;
 
 pub(crate) use parts::{ephemeral_containers, resize};
 pub(crate) use scheduling::tolerations;
@@ -28,7 +29,7 @@ pub(crate) struct Context<'a> {
     /// `terminationGracePeriodSeconds`.
     pub grace_seconds: i64,
     /// Names of valid volumes, and whether each can be a block device.
-    pub volumes: Vec<(String, bool)>,
+    pub volumes: HashMap<String, bool>,
 }
 
 pub(crate) fn create(errs: &mut Errors, pod: &Value) {
@@ -90,7 +91,7 @@ pub(crate) fn pod_spec(errs: &mut Errors, spec: &Value, name: &str, path: &Path)
         spec,
         name,
         grace_seconds: int(spec, "terminationGracePeriodSeconds").unwrap_or(30),
-        volumes: Vec::new(),
+        volumes: HashMap::new(),
     };
     context.volumes = volumes::volumes(errs, &context, &path.child("volumes"));
     resources::claims(errs, spec, path);

@@ -6,6 +6,7 @@ use crate::validate::check::{Errors, NEGATIVE, Path, invalid_all, list, required
 use crate::validate::error::FieldError;
 use serde_json::{Map, Value};
 use std::cmp::Ordering;
+use std::collections::HashSet;
 
 /// Resources that containers can ask for without a domain in the name.
 const STANDARD: [&str; 3] = ["cpu", "ephemeral-storage", "memory"];
@@ -153,14 +154,13 @@ pub(crate) fn pod_level(errs: &mut Errors, spec: &Value, spec_path: &Path) {
 
 /// Claims of devices: each named once, each with one source.
 pub(crate) fn claims(errs: &mut Errors, spec: &Value, spec_path: &Path) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for (i, claim) in list(spec, "resourceClaims").iter().enumerate() {
         let at = spec_path.child("resourceClaims").index(i);
         let name = text(claim, "name");
-        if seen.contains(&name) {
+        if !seen.insert(name) {
             errs.push(FieldError::duplicate(&at, name));
         }
-        seen.push(name);
         if required(errs, claim, "name", &at) {
             invalid_all(errs, &at.child("name"), name, names::dns1123_label(name));
         }

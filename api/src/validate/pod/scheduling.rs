@@ -5,6 +5,7 @@ use crate::validate::check::{Errors, Path, int, invalid_all, list, one_of_if_set
 use crate::validate::error::FieldError;
 use crate::validate::selectors::{label_selector, node_selector, node_selector_term};
 use serde_json::Value;
+use std::collections::HashSet;
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
@@ -121,15 +122,14 @@ pub(crate) fn tolerations(errs: &mut Errors, all: &[Value], path: &Path) {
 }
 
 pub(crate) fn gates(errs: &mut Errors, spec: &Value, path: &Path) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for (i, gate) in list(spec, "schedulingGates").iter().enumerate() {
         let at = path.index(i);
         let name = text(gate, "name");
         invalid_all(errs, &at, name, names::qualified_name(name));
-        if seen.contains(&name) {
+        if !seen.insert(name) {
             errs.push(FieldError::duplicate(at.child("name"), name));
         }
-        seen.push(name);
     }
 }
 

@@ -4,6 +4,7 @@ use super::Context;
 use crate::validate::check::{Errors, Path, flag, int, list, local_descending_path, one_of_if_set, shown, some, text};
 use crate::validate::error::FieldError;
 use serde_json::{Map, Value, json};
+use std::collections::HashSet;
 
 const SYSCTL: &str = "must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
 
@@ -52,7 +53,7 @@ fn host_network(errs: &mut Errors, spec: &Value, spec_path: &Path) {
 }
 
 fn sysctls(errs: &mut Errors, context: &Value, path: &Path) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for (i, sysctl) in list(context, "sysctls").iter().enumerate() {
         let at = path.index(i).child("name");
         let name = text(sysctl, "name");
@@ -60,10 +61,9 @@ fn sysctls(errs: &mut Errors, context: &Value, path: &Path) {
             errs.push(FieldError::required(&at, ""));
         } else if !is_sysctl(name) {
             errs.push(FieldError::invalid(&at, name, SYSCTL));
-        } else if seen.contains(&name) {
+        } else if !seen.insert(name) {
             errs.push(FieldError::duplicate(&at, name));
         }
-        seen.push(name);
     }
 }
 

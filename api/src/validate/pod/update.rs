@@ -2,10 +2,11 @@
 
 use super::whole;
 use crate::meta::{self, names};
-use crate::validate::check::{Errors, Path, int, invalid_all, list, required, text};
+use crate::validate::check::{Errors, Path, int, invalid_all, list, required, text, texts};
 use crate::validate::error::FieldError;
 use crate::validate::metadata;
 use serde_json::{Map, Value};
+use std::collections::HashSet;
 
 const ONLY: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
@@ -14,6 +15,9 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     whole(errs, new);
     let null = Value::Null;
     let (new_spec, old_spec) = (new.get("spec").unwrap_or(&null), old.get("spec").unwrap_or(&null));
+    if meta::equal(new_spec, old_spec) {
+        return;
+    }
     let path = Path::new("spec");
     for name in ["containers", "initContainers"] {
         if list(new_spec, name).len() != list(old_spec, name).len() {
@@ -83,7 +87,7 @@ fn deadline(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
 }
 
 fn gates(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
-    let had: Vec<&str> = list(old, "schedulingGates").iter().map(|g| text(g, "name")).collect();
+    let had = texts(list(old, "schedulingGates"), "name");
     for (i, gate) in list(new, "schedulingGates").iter().enumerate() {
         let name = text(gate, "name");
         if !had.contains(&name) {
@@ -95,9 +99,9 @@ fn gates(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
 
 /// Every old toleration is still there; only how long it holds may change.
 fn additions_only(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
-    let same = |a: &Value, b: &Value| ["key", "operator", "value", "effect"].iter().all(|k| text(a, k) == text(b, k));
-    let kept = |t: &Value| list(new, "tolerations").iter().any(|n| same(n, t));
-    if !list(old, "tolerations").iter().all(kept) {
+    let lasting = |toleration| ["key", "operator", "value", "effect"].map(|key| text(toleration, key));
+    let kept: HashSet<_> = list(new, "tolerations").iter().map(lasting).collect();
+    if !list(old, "tolerations").iter().all(|toleration| kept.contains(&lasting(toleration))) {
         let detail = "existing toleration can not be modified except its tolerationSeconds";
         errs.push(FieldError::forbidden(path.child("tolerations"), detail));
     }
@@ -157,14 +161,13 @@ pub(crate) fn status_update(errs: &mut Errors, new: &Value, old: &Value) {
     if !nominated.is_empty() {
         invalid_all(errs, &path.child("nominatedNodeName"), nominated, names::dns1123_subdomain(nominated));
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = HashSet::new();
     for (i, ip) in list(status, "podIPs").iter().enumerate() {
         let ip = text(ip, "ip");
         invalid_all(errs, &path.child("podIPs").index(i), ip, names::ip(ip));
-        if seen.contains(&ip) {
+        if !seen.insert(ip) {
             errs.push(FieldError::duplicate(path.child("podIPs").index(i), serde_json::json!({"IP": ip})));
         }
-        seen.push(ip);
     }
     transitions(errs, new, old, &path);
     for (i, condition) in list(status, "conditions").iter().enumerate() {

@@ -10,6 +10,7 @@ use crate::validate::error::FieldError;
 use crate::validate::{sources, storage};
 use serde_json::Value;
 use std::cmp::Ordering;
+use std::collections::HashMap;
 
 /// The sources in the order they are looked at: of two, the later one is the one too many.
 const SOURCES: [&str; 30] = [
@@ -46,8 +47,8 @@ const SOURCES: [&str; 30] = [
 ];
 
 /// Checks all volumes; returns the names of the valid ones and whether each can be a block device.
-pub(crate) fn volumes(errs: &mut Errors, context: &Context, path: &Path) -> Vec<(String, bool)> {
-    let mut valid: Vec<(String, bool)> = Vec::new();
+pub(crate) fn volumes(errs: &mut Errors, context: &Context, path: &Path) -> HashMap<String, bool> {
+    let mut valid = HashMap::new();
     for (i, volume) in list(context.spec, "volumes").iter().enumerate() {
         let at = path.index(i);
         let mut own = Errors::new();
@@ -58,12 +59,12 @@ pub(crate) fn volumes(errs: &mut Errors, context: &Context, path: &Path) -> Vec<
         } else {
             invalid_all(&mut own, &at.child("name"), name, names::dns1123_label(name));
         }
-        if valid.iter().any(|(known, _)| known == name) {
+        if valid.contains_key(name) {
             own.push(FieldError::duplicate(at.child("name"), name));
         }
         if own.is_empty() {
             let block = some(volume, "persistentVolumeClaim").is_some() || some(volume, "ephemeral").is_some();
-            valid.push((name.to_string(), block));
+            valid.insert(name.to_string(), block);
         }
         errs.extend(own);
     }

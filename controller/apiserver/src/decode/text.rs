@@ -46,6 +46,12 @@ pub fn json_problem(error: &serde_json::Error, bytes: &[u8]) -> String {
 /// Parses YAML as kubectl's library reads it (YAML 1.1 booleans and octals).
 pub fn yaml(bytes: &[u8]) -> Result<Document, String> {
     use serde_yaml::DuplicateKeyPolicy;
+    // What programs apply is JSON, whose own reader is many times faster.
+    if bytes.starts_with(b"{")
+        && let Some(document) = json(bytes).ok().filter(|document| document.duplicates.is_empty())
+    {
+        return Ok(document);
+    }
     let text = std::str::from_utf8(bytes).map_err(|e| format!("yaml: the text is not UTF-8: {e}"))?;
     let read = |policy| {
         let options = serde_yaml::options! { duplicate_keys: policy, legacy_octal_numbers: true, with_snippet: false };

@@ -144,10 +144,10 @@ pub fn status(status: &Status, wanted: Wanted) -> Response {
     response
 }
 
-/// Puts the warnings in `Warning` headers (RFC 7234 section 5.5, code 299).
 /// What the warnings of one answer may fill.
 const WARNINGS_BYTES_MAX: usize = 4096;
 
+/// Puts the warnings in `Warning` headers (RFC 7234 section 5.5, code 299).
 pub fn add_warnings(response: &mut Response, warnings: &[String]) {
     let name = HeaderName::from_static("warning");
     // As upstream: beyond 4 KiB in all, each is cut to 256 characters; beyond that, the rest is left out.

@@ -109,21 +109,22 @@ pub async fn patch(state: &State, call: &mut Call) -> Result<Answer, Status> {
     }
     change(state, call, |call, old| {
         let kind = call.kind.clone();
-        let patched = document.patched(&kind, old)?;
-        let object = take_patched(call, &kind, patched, &document)?;
+        let object = take_patched(call, &kind, old, &document)?;
         Ok(Changed { object, tracked: false })
     })
     .await
 }
 
 /// Checks and completes what a patch made, as if it had been sent whole.
-fn take_patched(call: &mut Call, kind: &Kind, mut patched: Value, document: &Document) -> Result<Value, Status> {
-    let text = |patched: &Value| match document {
-        Document::Strategic(value) => go_map(value),
-        _ => patched.to_string(),
-    };
-    let refuse = |patched: &Value, why: String| {
-        let error = FieldError::invalid("patch", text(patched), why);
+fn take_patched(call: &mut Call, kind: &Kind, old: &Value, document: &Document) -> Result<Value, Status> {
+    let mut patched = document.patched(kind, old)?;
+    let refuse = |why: String| {
+        let text = match document {
+            Document::Strategic(value) => go_map(value),
+            // As it was before it was cleaned: made again for the rare refusal, rather than kept for every write.
+            _ => document.patched(kind, old).unwrap_or_default().to_string(),
+        };
+        let error = FieldError::invalid("patch", text, why);
         Status::invalid("", "", "", &[error])
     };
     if patched.get("kind").is_some() && meta::kind(&patched) != kind.kind {
@@ -132,12 +133,11 @@ fn take_patched(call: &mut Call, kind: &Kind, mut patched: Value, document: &Doc
             meta::kind(&patched),
             meta::api_version(&patched)
         );
-        return Err(refuse(&patched, why));
+        return Err(refuse(why));
     }
-    let before = patched.clone();
     let mut problems = Vec::new();
-    decode::clean(&mut patched, kind, &mut problems).map_err(|why| refuse(&before, why))?;
-    decode::tell(call, &problems, |all| refuse(&before, format!("strict decoding error: {all}")))?;
+    decode::clean(&mut patched, kind, &mut problems).map_err(refuse)?;
+    decode::tell(call, &problems, |all| refuse(format!("strict decoding error: {all}")))?;
     check_name(call, &patched)?;
     create::check_namespace(call, &mut patched)?;
     defaults::apply_defaults(kind, &mut patched);
