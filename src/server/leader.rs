@@ -1,24 +1,21 @@
 //! What the leader of this process's store does beside its controllers: it schedules pods, judges heartbeats, and issues certificates.
 
+use super::judge::{JUDGE_EVERY, Judge};
 use super::{Shared, certify, scheduling};
 use jiff::Timestamp;
 use skiff_apiserver::ApiServer;
-use skiff_fleet::{Beats, Hearing, Renewals};
+use skiff_fleet::{Beats, Renewals};
 use skiff_manager::{Candidate, Judged, Leading, leadership, supervise};
-use skiff_reconcile::{Liveness, NodeLiveness, Settings};
+use skiff_reconcile::{Liveness, Settings};
 use skiff_view::{Change, Changes, Key, Resource};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-
-/// How often heartbeats are judged.
-const JUDGE_EVERY: Duration = Duration::from_millis(100);
 
 /// Runs as long as the process; acts while this server leads.
 pub async fn run(candidate: Candidate, (beats, renewals): (Arc<Beats>, Arc<Renewals>), shared: Arc<Shared>) {
     leadership::run(candidate, |tasks, leading, judged| {
-        beats.listen_anew(Instant::now());
         renewals.lead(leading.term, leading.from_revision);
         let (heard, of) = ((beats.clone(), renewals.clone()), leading.clone());
         let judging = move || judge(heard.clone(), of.clone(), judged.clone());
@@ -63,28 +60,14 @@ fn schedule(tasks: &mut JoinSet<()>, leading: &Leading) {
 
 /// Turns heartbeats into who is live and who is lost, and tells those that decide by it.
 async fn judge((beats, renewals): (Arc<Beats>, Arc<Renewals>), leading: Leading, judged: Judged) {
-    let mut last = Instant::now();
+    let mut judge = Judge::begin(&beats, Instant::now());
     let mut period = tokio::time::interval(JUDGE_EVERY);
     period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         period.tick().await;
-        let now = Instant::now();
-        // This process was stopped for a while: the silence it sees is its own.
-        if now.duration_since(last) > JUDGE_EVERY * 5 {
-            beats.listen_anew(now);
-        }
-        last = now;
-        let names: Vec<String> = leading.view.read().nodes.iter().map(|(k, _)| k.name.clone()).collect();
-        let old = judged.borrow().clone();
-        let at = Timestamp::now();
-        let state = |hearing| match hearing {
-            Hearing::Live => NodeLiveness::Live,
-            Hearing::Late => NodeLiveness::Late,
-            Hearing::Lost => NodeLiveness::Lost { since: at, lapsed: false },
-            Hearing::Lapsed => NodeLiveness::Lost { since: at, lapsed: true },
-        };
-        let heard = beats.judge(names.iter().map(String::as_str), now).into_iter();
-        let new = old.next(heard.map(|(name, hearing)| (name, state(hearing))), at);
+        let (view, old) = (leading.view.read(), judged.borrow().clone());
+        let nodes = view.nodes.iter().map(|(key, _)| key.name.as_str());
+        let new = judge.next(&beats, nodes, &old, (Instant::now(), Timestamp::now()));
         if new == *old {
             continue;
         }

@@ -13,6 +13,7 @@ mod files;
 mod images;
 mod join;
 mod joins;
+mod judge;
 mod leader;
 mod leave;
 mod members;
@@ -47,6 +48,7 @@ use tokio_util::sync::CancellationToken;
 pub use descriptors::raise as raise_descriptors;
 pub use files::Files;
 pub use join::write_token;
+pub use judge::{JUDGE_EVERY, Judge};
 pub use leader::run_without_agents;
 pub use placer::{Outcome, Placer, Placing};
 

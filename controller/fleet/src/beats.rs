@@ -4,7 +4,8 @@
 //! never sooner than [`Detector::silence_min`]. A new leader, and a server that was itself stopped for a while, count silence only from when
 //! they (again) listened.
 
-use skiff_api::fencing::LAPSED_MS;
+use skiff_api::bug;
+use skiff_api::fencing::{LAPSED_MS, LEASE_MS};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -157,12 +158,13 @@ impl Beats {
     pub fn judge<'a>(&self, known: impl Iterator<Item = &'a str>, now: Instant) -> BTreeMap<String, Hearing> {
         let since = *self.listening_since.lock().unwrap_or_else(|e| e.into_inner());
         let nodes = self.nodes();
+        let lapsed_ms = if bug!("no_margin_after_the_lease") { LEASE_MS } else { LAPSED_MS };
         let judge = |name: &str| {
             let node = nodes.get(name);
             let silence = now.duration_since(node.map_or(since, |node| node.last.max(since)));
             let limit = node.map_or(self.detector.silence_max, |node| self.limit(node));
             match silence {
-                silence if silence > limit && silence.as_millis() > u128::from(LAPSED_MS) => Hearing::Lapsed,
+                silence if silence > limit && silence.as_millis() > u128::from(lapsed_ms) => Hearing::Lapsed,
                 silence if silence > limit => Hearing::Lost,
                 silence if silence > self.detector.silence_min => Hearing::Late,
                 _ => Hearing::Live,

@@ -3,6 +3,7 @@
 //! A lost node's pods are moved only while its Node shows that it is unreachable, and the mark goes only when that is done. So a node that returns is given leave
 //! when the mark is gone, and takes it when it has heard of everything before that.
 
+use skiff_api::bug;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -56,7 +57,7 @@ impl Renewals {
         let mut term = self.term();
         let term = term.as_mut().filter(|term| term.number == number)?;
         let Some(known) = term.nodes.get_mut(node) else { return Some(term.from_revision) };
-        if matches!(known, Returning::Heard) && !is_marked {
+        if matches!(known, Returning::Heard) && (!is_marked || bug!("leave_while_marked")) {
             *known = Returning::Back(revision);
         }
         match known {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
+use skiff_api::bug;
 use skiff_api::fencing::{self, has_one_writer, only_node};
 use skiff_runtime::{Pod as RuntimePod, boottime_ms};
 use tokio::sync::watch;
@@ -33,8 +34,9 @@ impl Lease {
         self.until_ms = self.until_ms.max(until_ms);
     }
 
-    fn holds(self, level: &Desired) -> bool {
-        self.until_ms > boottime_ms() && level.revision >= self.revision
+    /// Whether it is good at `now_ms` for a node that knows everything up to `revision`.
+    pub fn holds(self, revision: u64, now_ms: u64) -> bool {
+        self.until_ms > now_ms && (revision >= self.revision || bug!("leave_without_knowing"))
     }
 }
 
@@ -64,7 +66,7 @@ impl Leave {
     pub async fn take(&mut self, made: &RuntimePod) -> skiff_runtime::Result<u64> {
         loop {
             let now = *self.lease.borrow_and_update();
-            let holds = now.holds(&self.level.borrow());
+            let holds = now.holds(self.level.borrow().revision, boottime_ms());
             if holds {
                 made.set_lease(now.until_ms).await?;
                 return Ok(now.until_ms);

@@ -1,0 +1,70 @@
+//! What the product's controller of nodes plans in each state that a node can be in here. It is asked once for each: that is what makes a million seeds affordable.
+//!
+//! Whatever it waits for by the calendar is over, as if that clock had been set forward, and no silence of other nodes holds it back.
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use skiff_api::fencing::{FENCES, UNREACHABLE};
+use skiff_reconcile::{Action, CONTROLLERS, Context, Liveness, NodeLiveness, Settings};
+use skiff_view::{Key, Resource, View};
+
+/// What of a plan matters here.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Plan {
+    /// The Node gets, or loses, the mark of one that nobody hears.
+    pub mark: Option<bool>,
+    /// The pod's object goes, so that another is made.
+    pub moves: bool,
+}
+
+/// By live, lost or lapsed; then by whether the Node is marked.
+pub struct Plans([[Plan; 2]; 3]);
+
+impl Plans {
+    pub fn ask() -> Plans {
+        let lost = |lapsed| NodeLiveness::Lost { since: Timestamp::UNIX_EPOCH, lapsed };
+        Plans([NodeLiveness::Live, lost(false), lost(true)].map(|state| [false, true].map(|mark| plan(&state, mark))))
+    }
+
+    pub fn of(&self, liveness: &Liveness, node: &str, is_marked: bool) -> Plan {
+        let silence = usize::from(liveness.lost_since(node).is_some()) + usize::from(liveness.has_lapsed(node));
+        self.0[silence][usize::from(is_marked)]
+    }
+}
+
+fn view(is_marked: bool) -> View {
+    let taint = |effect| json!({"key": UNREACHABLE, "effect": effect, "timeAdded": "1970-01-01T00:00:00Z"});
+    let node = json!({"metadata": {"name": "n", "annotations": {FENCES: "true", "node.alpha.kubernetes.io/ttl": "0"}},
+        "spec": {"podCIDR": "10.42.0.0/24", "taints": is_marked.then(|| ["NoSchedule", "NoExecute"].map(taint))},
+        "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+    let owner = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "s", "uid": "s", "controller": true});
+    let pod = json!({"metadata": {"name": "s-0", "uid": "p", "ownerReferences": [owner]}, "spec": {"nodeName": "n"}});
+    let mut view = View::default();
+    for (plural, key, object) in [("nodes", Key::new("", "n"), node), ("pods", Key::new("d", "s-0"), pod)] {
+        view.apply(&Resource::new("", "v1", plural), &key, Some(object.to_string().as_bytes())).expect("an object");
+    }
+    view
+}
+
+fn plan(state: &NodeLiveness, is_marked: bool) -> Plan {
+    let cluster_cidr = ([10, 42, 0, 0].into(), 16);
+    let context = Context {
+        view: &view(is_marked),
+        now: Timestamp::from_second(1_000_000).expect("a time"),
+        settings: &Settings { ca: String::new(), eviction_grace_ms: 0, event_ttl_seconds: 0, cluster_cidr },
+        liveness: &Liveness([("n".into(), state.clone()), ("other".into(), NodeLiveness::Live)].into()),
+        usage: &Default::default(),
+    };
+    let controller = CONTROLLERS.iter().find(|controller| controller.name() == "nodes").expect("a controller");
+    let mut plan = Plan::default();
+    for action in controller.plan(&context, &Key::new("", "n")).actions {
+        match action {
+            Action::Update { object, subresource: None, .. } => {
+                plan.mark = Some(object["spec"]["taints"] != Value::Null)
+            }
+            Action::Delete { grace_seconds: Some(0), .. } => plan.moves = true,
+            _ => {}
+        }
+    }
+    plan
+}

@@ -1,0 +1,53 @@
+//! What must not run twice never does: leases, heartbeats and leaders under one seed, millisecond by millisecond. See `docs/simulation.md`.
+//!
+//! `SKIFF_SIM_SEEDS` says how many seeds are tried; `SKIFF_SIM_SEED` replays one, and tells all of it.
+
+mod controller;
+mod node;
+#[path = "../simulation/rng.rs"]
+mod rng;
+mod server;
+mod timeline;
+mod world;
+
+use controller::Plans;
+use world::World;
+
+/// Each takes one of the reasons away for which it holds (decision 26).
+const BUGS: &[&str] = &[
+    "moved_before_the_lease_ends",
+    "no_margin_after_the_lease",
+    "new_leader_counts_old_silence",
+    "leave_while_marked",
+    "leave_without_knowing",
+];
+const SEEDS: u64 = 1000;
+const SEEDS_FOR_A_BUG: u64 = 20_000;
+
+fn number(name: &str) -> Option<u64> {
+    std::env::var(name).ok()?.parse().ok()
+}
+
+#[test]
+fn no_two_run_at_once() {
+    let (plans, one) = (Plans::ask(), number("SKIFF_SIM_SEED"));
+    let seeds = one.map_or(1..=number("SKIFF_SIM_SEEDS").unwrap_or(SEEDS), |seed| seed..=seed);
+    let live = |seed| match World::new(seed, &plans, one.is_some()).live() {
+        Ok(moves) => moves,
+        Err(broken) => panic!("{broken:?}: replay with SKIFF_SIM_SEED={seed}"),
+    };
+    let moves: usize = seeds.clone().map(live).sum();
+    println!("seeds {seeds:?}: the pod was moved {moves} times");
+    assert!(one.is_some() || moves > seeds.count() / 4, "seeds in which nothing moves show nothing");
+}
+
+#[test]
+fn planted_bugs_are_found() {
+    for bug in BUGS {
+        skiff_api::planted::plant(Some(bug));
+        let plans = Plans::ask();
+        let finds = |seed: &u64| matches!(World::new(*seed, &plans, false).live(), Err(world::Broken::RunsTwice));
+        let seed = (1..=SEEDS_FOR_A_BUG).find(finds).unwrap_or_else(|| panic!("no seed finds {bug}"));
+        println!("{bug} is found by seed {seed}");
+    }
+}
