@@ -14,6 +14,7 @@ mod container;
 mod debug;
 mod fencing;
 mod first_hour;
+mod helm;
 mod idle;
 mod images;
 mod javascript_client;
@@ -126,6 +127,7 @@ fn main() {
         small("choices: daemon_sets", choices::daemon_sets),
         small("choices: jobs", choices::jobs),
         small("choices: places", choices::places),
+        small("releases_of_helm", helm::releases).with_ignored_flag(!(busybox && kubectl) || helm::all().is_empty()),
         work("through_the_api_to_pods_services_and_nodes", through::pods_services_and_nodes),
         Trial::test("the_python_client", || SMALL.with(python_client::every_call).map_err(failed))
             .with_ignored_flag(!(busybox && python_client::is_here())),
