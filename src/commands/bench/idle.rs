@@ -38,12 +38,11 @@ pub fn pss_kib(pid: i32) -> anyhow::Result<u64> {
 
 /// User and system time of all the process's threads, to the nanosecond: /proc/PID/stat counts whole ticks, of which an idle process has few.
 pub fn processor_time(pid: i32) -> anyhow::Result<Duration> {
-    let folder = format!("/proc/{pid}/task");
-    let mut total = 0;
-    for thread in std::fs::read_dir(&folder).with_context(|| format!("reading {folder}"))?.flatten() {
-        // A thread may end meanwhile.
-        let text = std::fs::read_to_string(thread.path().join("schedstat")).unwrap_or_default();
-        total += text.split_ascii_whitespace().next().and_then(|n| n.parse::<u64>().ok()).unwrap_or(0);
-    }
-    Ok(Duration::from_nanos(total))
+    // The clock of the whole process: it has the time of threads that have ended, too.
+    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    // SAFETY: each call writes to the one value that it is given.
+    let is_read =
+        unsafe { libc::clock_getcpuclockid(pid, &mut clock) == 0 && libc::clock_gettime(clock, &mut time) == 0 };
+    anyhow::ensure!(is_read, "reading the processor time of process {pid}: it does not run any more");
+    Ok(Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
 }

@@ -32,9 +32,9 @@ pub struct BenchArgs {
     /// How long a cluster rests before it is looked at (api, definitions, idle, scale), seconds
     #[arg(long, default_value_t = 60)]
     rest_s: u64,
-    /// Fake nodes (scale)
-    #[arg(long, default_value_t = 5000)]
-    nodes: usize,
+    /// Fake nodes (scale: 5000); Node objects that are there beside the pods (api: none)
+    #[arg(long)]
+    nodes: Option<usize>,
     /// Pods of all Deployments together (scale)
     #[arg(long, default_value_t = 100_000)]
     pods: usize,
@@ -103,6 +103,7 @@ async fn measure(what: &[What], args: &BenchArgs, table: &mut Table) -> anyhow::
                     kubeconfig: args.kubeconfig.clone(),
                     pids: args.pids.clone(),
                     pods: args.objects.max(1),
+                    nodes: args.nodes.unwrap_or(0),
                     clients: args.clients,
                     rest: Duration::from_secs(args.rest_s),
                 };
@@ -112,7 +113,7 @@ async fn measure(what: &[What], args: &BenchArgs, table: &mut Table) -> anyhow::
                 definitions::measure(runs(1000), Duration::from_secs(args.rest_s), table).await?;
             }
             What::Scale => {
-                let BenchArgs { nodes, pods, beat_ms, rest_s, .. } = *args;
+                let (nodes, &BenchArgs { pods, beat_ms, rest_s, .. }) = (args.nodes.unwrap_or(5000), args);
                 let (beat, rest) = (Duration::from_millis(beat_ms), Duration::from_secs(rest_s));
                 scale::measure(scale::Size { nodes, pods, beat, rest }, table).await?;
             }

@@ -31,6 +31,8 @@ pub struct Load {
     /// Its processes, such as an API server and its etcd.
     pub pids: Vec<i32>,
     pub pods: usize,
+    /// Node objects that are there meanwhile.
+    pub nodes: usize,
     pub clients: usize,
     /// Before the memory of a server is read that has nothing to do.
     pub rest: Duration,
@@ -80,11 +82,17 @@ async fn drive(api: &Api, pids: &[i32], load: &Load, table: &mut Table) -> anyho
     let result = drive_pods(api, &pods, pids, load, table).await;
     // What is left of a run that failed goes with its namespace, where somebody ends namespaces.
     let gone = api.delete(&pods.namespace_path(), &serde_json::json!({})).await;
+    if load.nodes > 0 {
+        api.delete(&pods.nodes_path(), &serde_json::json!({}))
+            .await
+            .context("deleting the nodes of the measurement")?;
+    }
     result.and(gone.map(drop).context("deleting the namespace of the measurement"))
 }
 
 async fn drive_pods(api: &Api, pods: &Pods, pids: &[i32], load: &Load, table: &mut Table) -> anyhow::Result<()> {
     let Load { pods: count, clients, rest, .. } = *load;
+    Drivers::connect(api, clients).await?.all(load.nodes, |n| pods.create_node(n)).await?;
     tokio::time::sleep(rest).await;
     let begun = Used::of(pids)?;
     let mut meter = Meter { pids, table, before: begun };

@@ -34,6 +34,18 @@ impl Pods {
         format!("/api/v1/namespaces/{}", self.namespace)
     }
 
+    /// The nodes that [`Pods::create_node`] made, and no other.
+    pub fn nodes_path(&self) -> String {
+        format!("/api/v1/nodes?labelSelector=bench%3D{}", self.namespace)
+    }
+
+    /// A Node that no machine stands behind, and to which no pod comes.
+    pub fn create_node(&self, n: usize) -> Request {
+        let metadata = json!({"name": format!("{}-{n}", self.namespace), "labels": {"bench": self.namespace}});
+        let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": {"unschedulable": true}});
+        Request { path: "/api/v1/nodes".into(), ..self.request("POST", "", "application/json", Some(node)) }
+    }
+
     pub fn groups(&self) -> usize {
         GROUPS
     }
