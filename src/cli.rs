@@ -25,6 +25,8 @@ pub(crate) enum Command {
     Agent(run::AgentArgs),
     Build(build::BuildArgs),
     Container(container::ContainerArgs),
+    #[command(flatten)]
+    Short(container::Short),
     Store(store::StoreArgs),
     /// The local cluster's first process
     #[command(hide = true)]
@@ -66,6 +68,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
         }
         Command::Build(args) => return block_on(2, build::run(args)),
         Command::Container(args) => return block_on(2, container::run(args)),
+        Command::Short(verb) => return block_on(2, container::run(verb.into())),
         // Before any thread exists: it makes namespaces for itself.
         Command::LocalSupervisor { spec } => skiff_local::supervisor_main(&spec)?,
         Command::Store(args) => return store::run(args),

@@ -145,10 +145,23 @@ impl Api {
     }
 
     /// Lets a server fetch an image from its registry and keep it for the cluster. `docker_config` may be empty.
-    pub async fn pull_image(&self, reference: &str, docker_config: Vec<u8>) -> anyhow::Result<fleet::ImageRecord> {
+    pub async fn pull_image(
+        &self,
+        reference: &str,
+        docker_config: Vec<u8>,
+        mut tell: impl FnMut(&fleet::PullProgress),
+    ) -> anyhow::Result<fleet::ImageRecord> {
         let request = fleet::PullRequest { reference: reference.to_owned(), docker_config: docker_config.into() };
         let answer = crate::agent::wire::client(self.grpc()?).pull_image(request).await;
-        Ok(answer.map_err(|s| crate::agent::wire::explain(&self.host, &s))?.into_inner())
+        let explain = |status| crate::agent::wire::explain(&self.host, &status);
+        let mut news = answer.map_err(explain)?.into_inner();
+        loop {
+            let progress = news.message().await.map_err(explain)?.context("the server ended before the pull did")?;
+            tell(&progress);
+            if let Some(image) = progress.image {
+                return Ok(image);
+            }
+        }
     }
 
     /// The images that the cluster keeps.

@@ -16,6 +16,7 @@ pub mod client;
 pub mod commands;
 mod memory;
 mod process;
+pub mod registries;
 mod secrets;
 pub mod server;
 mod transfer;

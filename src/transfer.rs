@@ -64,24 +64,36 @@ type ReadArchive<T> = fn(&ImageStore, ChunkReader) -> skiff_runtime::Result<T>;
 
 /// Copies an image that the server behind `channel` keeps (and told of, when it was asked for this one) into `store`, to be run here.
 pub async fn fetch(store: &ImageStore, channel: Channel, kept: &pb::ImageRecord) -> anyhow::Result<Vec<ImageRecord>> {
-    fetch_by(store, channel, kept, architecture(), |store, archive| store.import(archive)).await
+    let _writing = store.writing();
+    let without =
+        |spared| fetch_by(store, channel.clone(), kept, spared, architecture(), |store, archive| store.import(archive));
+    let unpacked = store.unpacked_blobs();
+    let spares = unpacked.iter().any(|blob| kept.blobs.contains(&blob.to_string()));
+    match without(unpacked).await {
+        // Another image may have lied about what a blob holds: that must not keep this one away.
+        Err(_) if spares => without(BTreeSet::new()).await,
+        fetched => fetched,
+    }
 }
 
 /// The same for everything that its name stands for, to be kept for others.
 pub async fn fetch_packed(store: &ImageStore, channel: Channel, kept: &pb::ImageRecord) -> anyhow::Result<Vec<Named>> {
-    fetch_by(store, channel, kept, "", |store, archive| store.take_in(archive)).await
+    fetch_by(store, channel, kept, BTreeSet::new(), "", |store, archive| store.take_in(archive)).await
 }
 
 async fn fetch_by<T: Send + 'static>(
     store: &ImageStore,
     channel: Channel,
     kept: &pb::ImageRecord,
+    spared: BTreeSet<Digest>,
     architecture: &str,
     read: ReadArchive<T>,
 ) -> anyhow::Result<T> {
     // What is here now must be here still when the rest has come.
     let _writing = store.writing();
-    let is_here = |text: &&String| Digest::parse(text).is_ok_and(|blob| store.blob_bytes(&blob).is_some());
+    let is_here = |text: &&String| {
+        Digest::parse(text).is_ok_and(|blob| spared.contains(&blob) || store.blob_bytes(&blob).is_some())
+    };
     let request = pb::ImageRequest {
         reference: kept.reference.clone(),
         have: kept.blobs.iter().filter(is_here).cloned().collect(),

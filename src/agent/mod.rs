@@ -27,6 +27,7 @@ mod tables;
 pub mod wire;
 mod wiring;
 
+use crate::registries::PullArgs;
 use anyhow::Context as _;
 use serde_json::Value;
 use skiff_ingress::Ports;
@@ -35,7 +36,7 @@ use skiff_pods::{Directory, NodeCapacity, Pods, PodsConfig, PodsDeps, PressureCo
 use skiff_proto::fleet::Welcome;
 use skiff_runtime::{Runtime, RuntimeConfig};
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 
@@ -58,7 +59,7 @@ pub struct Options {
     pub labels: Vec<(String, String)>,
     /// Part of the names of control groups: two agents on one machine need two.
     pub cgroup: String,
-    pub insecure_registries: Vec<String>,
+    pub registries: PullArgs,
     /// Most processes and threads in a pod; 0 for no limit.
     pub pod_pids_limit: u64,
     /// Sysctls beyond the safe ones that pods may set: names, or prefixes that end in `*`.
@@ -97,6 +98,20 @@ fn answer(options: &Options, about: (Directory, Value), link: &link::Link, outsi
     tokio::spawn(streams::serve(link.clone(), answers));
 }
 
+fn open_runtime(options: &Options, dir: &Path) -> anyhow::Result<Runtime> {
+    let runtime = Runtime::open(RuntimeConfig {
+        state_dir: dir.join("run"),
+        image_dir: dir.join("images"),
+        cgroup_parent: options.cgroup.clone(),
+        insecure_registries: options.registries.hosts.insecure.clone(),
+    })?;
+    runtime.images().trust(options.data_dir.join("registries"));
+    options.registries.apply(runtime.images())?;
+    runtime.images().leave_some();
+    runtime.images().keep_unpacked_only();
+    Ok(runtime)
+}
+
 /// Runs an agent until it is told to stop; its pods go on.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() {
@@ -110,13 +125,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         Some(ip) => ip,
         None => machine::address_towards(&enrolled.servers[0])?,
     };
-    let runtime = Runtime::open(RuntimeConfig {
-        state_dir: dir.join("run"),
-        image_dir: dir.join("images"),
-        cgroup_parent: options.cgroup.clone(),
-        insecure_registries: options.insecure_registries.clone(),
-    })?;
-    runtime.images().trust(options.data_dir.join("registries"));
+    let runtime = open_runtime(&options, &dir)?;
     let machine = machine::Machine::read(&options, node_ip, &dir);
     let token = options.token.as_deref().map(str::parse).transpose()?;
     let link = link::Link::start(dir.clone(), enrolled, machine.clone(), token)?;

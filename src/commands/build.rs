@@ -2,6 +2,7 @@
 
 use super::kube::{image, push};
 use crate::client::Api;
+use crate::registries::RegistryArgs;
 use crate::{agent::wire, transfer};
 use anyhow::{Context as _, ensure};
 use skiff_build::{Builder, Event, ImageSource, Options, shown};
@@ -65,9 +66,8 @@ pub struct BuildArgs {
     /// Where images, layers and the cache are kept
     #[arg(long, default_value = "/var/lib/skiff/build")]
     data_dir: PathBuf,
-    /// A registry (host:port) to speak to without TLS
-    #[arg(long)]
-    insecure_registry: Vec<String>,
+    #[command(flatten)]
+    registries: RegistryArgs,
     /// The directory that the Dockerfile may take files from
     dir: PathBuf,
 }
@@ -79,7 +79,8 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
     let options = args.options()?;
     let (quiet, output, push) = (args.quiet, args.output.clone(), args.push.clone());
     ensure!(push.as_deref() != Some("") || !args.tag.is_empty(), "--push to the cluster needs a name: -t NAME:TAG");
-    let builder = std::sync::Arc::new(Builder::open(&args.data_dir, &args.insecure_registry)?);
+    let builder = std::sync::Arc::new(Builder::open(&args.data_dir, &args.registries.insecure)?);
+    args.registries.apply(builder.images())?;
     let (own, names) = (builder.clone(), options.names.clone());
     // A task of its own: copying keeps its thread, and a signal must be heard all the same.
     let mut build = tokio::spawn(async move {

@@ -2,6 +2,7 @@
 
 use super::pressure;
 use crate::client::{Api, kubeconfig};
+use crate::registries::PullArgs;
 use crate::secrets;
 use crate::server::Files;
 use anyhow::{Context as _, bail};
@@ -23,6 +24,8 @@ pub struct Shape {
     pub tied: bool,
     /// Pods reach what this machine reaches.
     pub uplink: bool,
+    /// For every server and agent.
+    pub registries: PullArgs,
 }
 
 /// A local cluster that runs.
@@ -105,6 +108,7 @@ impl Cluster {
                 argv.extend(["--join".into(), first.clone()]);
                 (secrets::TOKEN.1, server.to_string())
             };
+            argv.extend(shape.registries.arguments());
             spawn(host, dir, &name, argv, secret)?;
         }
         for n in 1..=shape.agents {
@@ -126,6 +130,7 @@ impl Cluster {
             ])?;
             // Memory and disk are this machine's, and whoever works at it has most of them.
             argv.extend(pressure::arguments(&PressureConfig::none()));
+            argv.extend(shape.registries.arguments());
             spawn(host, dir, &name, argv, (secrets::TOKEN.1, agent.to_string()))?;
         }
         Api::from_kubeconfig(&dir.join("kubeconfig"))

@@ -2,6 +2,7 @@
 
 use crate::commands::access::AccessArgs;
 use crate::commands::pressure::PressureArgs;
+use crate::registries::PullArgs;
 use crate::{agent, server};
 use anyhow::Context as _;
 use skiff_identity::Hidden;
@@ -68,9 +69,8 @@ pub struct ServerArgs {
     /// Run no pods on this machine
     #[arg(long)]
     no_agent: bool,
-    /// A registry (host:port) to speak to without TLS
-    #[arg(long)]
-    insecure_registry: Vec<String>,
+    #[command(flatten)]
+    registries: PullArgs,
     /// A further name (host:port) of this cluster's own registry of images, for who reaches it by another address; the same on every server
     #[arg(long)]
     registry_name: Vec<String>,
@@ -128,9 +128,8 @@ pub struct AgentArgs {
     /// The control group that holds the pods
     #[arg(long, default_value = "skiff")]
     cgroup: String,
-    /// A registry (host:port) to speak to without TLS
-    #[arg(long)]
-    insecure_registry: Vec<String>,
+    #[command(flatten)]
+    registries: PullArgs,
     /// Most processes and threads in a pod; 0 for no limit
     #[arg(long, default_value_t = 4096)]
     pod_pids_limit: u64,
@@ -178,7 +177,7 @@ impl ServerArgs {
             controllers: !self.no_controllers,
             agent: !self.no_agent,
             sealed: self.seal.into_iter().filter(|kind| !kind.is_empty()).collect(),
-            insecure_registries: self.insecure_registry,
+            registries: self.registries,
             registry_names: self.registry_name,
             pod_pids_limit: self.pod_pids_limit,
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls,
@@ -203,7 +202,7 @@ impl AgentArgs {
             node_ip: self.node_ip,
             labels: self.node_label.iter().map(label).collect::<Result<_, _>>()?,
             cgroup: self.cgroup,
-            insecure_registries: self.insecure_registry,
+            registries: self.registries,
             pod_pids_limit: self.pod_pids_limit,
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls,
             ingress: self.ingress.ports(),

@@ -2,6 +2,7 @@
 
 use super::cluster::{Cluster, Shape, items, registry};
 use super::default_dir;
+use crate::registries::PullArgs;
 use skiff_local::Host;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -18,6 +19,8 @@ pub struct UpArgs {
     /// Where the cluster is kept
     #[arg(long, default_value_os_t = default_dir())]
     dir: PathBuf,
+    #[command(flatten)]
+    registries: PullArgs,
 }
 
 /// End the local cluster and remove every trace of it
@@ -46,6 +49,11 @@ pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
                 cluster.host.restart(&node.name)?;
                 tell!("{} was not running; it is started again", node.name);
             }
+            if args.registries != PullArgs::default() {
+                eprintln!(
+                    "the cluster runs already, and keeps the flags about registries that it began with: for others, `skiff down` first (which removes its data)"
+                );
+            }
             cluster.renew_kubeconfig()?;
             cluster
         }
@@ -56,6 +64,7 @@ pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
                 agents: args.agents,
                 tied: false,
                 uplink: true,
+                registries: args.registries,
             };
             Cluster::start(&shape).await?
         }

@@ -29,6 +29,7 @@ pub(crate) mod sealing;
 mod standing;
 mod welcome;
 
+use crate::registries::PullArgs;
 use anyhow::Context as _;
 use skiff_apiserver::{
     AdmissionOptions, ApiServer, AuditOptions, AuthorizerOptions, Bounds, CertificateCheck, Cidr, Config as ApiConfig,
@@ -101,8 +102,8 @@ pub struct Options {
     pub agent: bool,
     /// Kinds (`resource` or `resource.group`) that are sealed in the store.
     pub sealed: Vec<String>,
-    /// Registries (`host:port`) that speak plain HTTP.
-    pub insecure_registries: Vec<String>,
+    /// How other registries are reached.
+    pub registries: PullArgs,
     /// Further names (`host:port`) under which clients know this cluster's own registry of images.
     pub registry_names: Vec<String>,
     /// Most processes and threads in a pod of this machine's node; 0 for no limit.
@@ -228,7 +229,7 @@ async fn take_part(
         ..Default::default()
     })
     .await?;
-    let images = images::Images::open(&options.data_dir.join("server/images"), &options.insecure_registries)?;
+    let images = images::Images::open(&options.data_dir.join("server/images"), &options.registries)?;
     let keeper = sealing::Keeper::open(&files)?;
     let sealing = Sealing::new(keeper.ring.clone(), &options.sealed).context("--seal")?.and(authority::STEP);
     // Whoever wants nothing sealed can do without the key that this one would need.

@@ -64,7 +64,7 @@ fn arguments(options: &Options) -> Vec<std::ffi::OsString> {
     let mut arguments: Vec<std::ffi::OsString> = words.iter().map(Into::into).collect();
     arguments.push(data_dir.into());
     let pids = format!("--pod-pids-limit={}", options.pod_pids_limit);
-    let registries = options.insecure_registries.iter().map(|registry| format!("--insecure-registry={registry}"));
+    let registries = options.registries.arguments();
     let sysctls = options.allowed_unsafe_sysctls.iter().map(|name| format!("--allowed-unsafe-sysctls={name}"));
     let http = format!("--ingress-http-port={}", options.ingress.http.unwrap_or(0));
     let https = format!("--ingress-https-port={}", options.ingress.https.unwrap_or(0));
@@ -84,18 +84,20 @@ mod tests {
     fn the_agent_is_told_what_the_server_was_told() {
         let typed = "skiff server --name m --advertise 192.0.2.1 --listen 0.0.0.0:7443 --data-dir /d --pod-pids-limit 77 \
             --allowed-unsafe-sysctls kernel.msg*,net.core.somaxconn --insecure-registry a:1 --insecure-registry b:2 \
-            --ingress-http-port 8080 --ingress-https-port 0 \
+            --ingress-http-port 8080 --ingress-https-port 0 --registry-ca c:3=ca.crt --image-credential-provider-config /p.yaml --image-credential-provider-bin-dir /p \
             --eviction-hard memory.available<1Gi --system-reserved cpu=250m --eviction-pressure-transition-period 7s --image-gc-high-threshold 90";
         let Cli { command: crate::cli::Command::Server(args), .. } = Cli::parse_from(typed.split_whitespace()) else {
             panic!()
         };
-        let words = std::iter::once("skiff".into()).chain(arguments(&args.options().unwrap()));
+        let server = args.options().unwrap();
+        let words = std::iter::once("skiff".into()).chain(arguments(&server));
         let Cli { command: crate::cli::Command::Agent(args), .. } = Cli::parse_from(words) else { panic!() };
         let agent = args.options().unwrap();
         assert_eq!((agent.node.as_str(), agent.server.as_str(), agent.pod_pids_limit), ("m", "127.0.0.1:7443", 77));
         assert_eq!((agent.node_ip, agent.data_dir), ("192.0.2.1".parse().ok(), "/d".into()));
         assert_eq!(agent.allowed_unsafe_sysctls, ["kernel.msg*", "net.core.somaxconn"]);
-        assert_eq!(agent.insecure_registries, ["a:1", "b:2"]);
+        assert_eq!(agent.registries.hosts.insecure, ["a:1", "b:2"]);
+        assert_eq!(agent.registries, server.registries);
         assert_eq!((agent.ingress.http, agent.ingress.https), (Some(8080), None));
         assert_eq!(agent.pressure.eviction_hard.to_string(), "memory.available<1Gi");
         assert_eq!(agent.pressure.reserved.cpu_millis, 250);

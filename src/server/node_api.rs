@@ -347,8 +347,12 @@ impl NodeApi for NodeClients {
     fn images(&self, request: pb::ImageRequest) -> Answer<Vec<pb::ImageRecord>> {
         self.run(|u| async move { images::list(&u.shared, request).await })
     }
-    fn pull_image(&self, request: pb::PullRequest) -> Answer<pb::ImageRecord> {
-        self.run(|u| async move { images::pull(&u.shared, request).await })
+    fn pull_image(
+        &self,
+        request: pb::PullRequest,
+        progress: tokio::sync::watch::Sender<pb::PullProgress>,
+    ) -> Answer<pb::ImageRecord> {
+        self.run(|u| async move { images::pull(&u.shared, request, progress).await })
     }
     fn remove_image(&self, reference: String) -> Answer<pb::ImageRecord> {
         self.run(|u| async move { images::remove(&u.shared, &reference).await })

@@ -32,7 +32,9 @@ impl Drop for Machine {
 impl Machine {
     fn command(&self, words: &[&str]) -> Command {
         let mut command = Command::new(SKIFF);
-        command.args(["container", "--data-dir"]).arg(&self.dir).args(words).env("KUBECONFIG", "/nowhere");
+        // Of the cluster, these two are kubectl's words.
+        command.args(["logs", "exec"].contains(&words[0]).then_some("container"));
+        command.args([words[0], "--data-dir"]).arg(&self.dir).args(&words[1..]).env("KUBECONFIG", "/nowhere");
         command
     }
 
@@ -97,7 +99,10 @@ pub fn with_dockers_words(local: &Local) -> anyhow::Result<()> {
     // Containers have a way to each other, and names of their own.
     let address = machine.run(&["exec", "web", "sh", "-c", "grep web /etc/hosts"])?;
     let page = format!("http://{}/page", address.split_whitespace().next().context("an address")?);
-    ensure!(machine.run(&["run", "--rm", IMAGE, "wget", "-qO-", &page])? == "b\n", "from container to container");
+    ensure!(
+        machine.run(&["container", "run", "--rm", IMAGE, "wget", "-qO-", &page])? == "b\n",
+        "from container to container"
+    );
 
     let mut following = machine.command(&["logs", "-f", "web"]).stdout(Stdio::piped()).spawn()?;
     ensure!(machine.run(&["stop", "-t", "20", "web"])? == "web\n", "stop");
@@ -105,7 +110,7 @@ pub fn with_dockers_words(local: &Local) -> anyhow::Result<()> {
     following.stdout.take().context("its output")?.read_to_string(&mut followed)?;
     ensure!(following.wait()?.success() && followed == "up\nbye\n", "{followed}");
     ensure!(machine.run(&["ps"])?.lines().count() == 1, "it is still listed as running");
-    let listed = machine.run(&["ps", "-a"])?;
+    let listed = machine.run(&["container", "ps", "-a"])?;
     ensure!(listed.contains("Exited (3)") && listed.lines().count() == 2, "{listed}");
     wait_until("nobody listens at its port any more", || Ok(machine.page("/page").is_err()))?;
     ensure!(machine.run(&["logs", "--tail", "1", "web"])? == "bye\n", "the log stays");

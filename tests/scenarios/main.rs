@@ -32,6 +32,7 @@ mod outside;
 mod pods;
 mod policies;
 mod pressure;
+mod pulls;
 mod python_client;
 mod real_files;
 mod refusals;
@@ -107,6 +108,7 @@ fn main() {
         work("an_image_is_built_pushed_and_served", build::built_pushed_and_served),
         real("images_are_pushed_run_and_pulled", registry::pushed_run_and_pulled)
             .with_ignored_flag(!(busybox && registry::is_here())),
+        alone("images_come_from_a_private_registry", pulls::from_a_private_registry).with_ignored_flag(!busybox),
         real("containers_run_without_a_server", container::with_dockers_words),
         with("bad_files_are_told_by_file_and_field", bad_input::files),
         with("bad_writes_are_told_by_name", bad_input::writes),

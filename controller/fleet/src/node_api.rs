@@ -51,7 +51,11 @@ pub trait NodeApi: Send + Sync + 'static {
     /// The cluster's catalogue; or, for one reference, what this server holds under it.
     fn images(&self, request: pb::ImageRequest) -> Answer<Vec<pb::ImageRecord>>;
     /// Fetches an image from its registry and keeps it for the cluster.
-    fn pull_image(&self, request: pb::PullRequest) -> Answer<pb::ImageRecord>;
+    fn pull_image(
+        &self,
+        request: pb::PullRequest,
+        progress: tokio::sync::watch::Sender<pb::PullProgress>,
+    ) -> Answer<pb::ImageRecord>;
     /// Takes a name out of the catalogue.
     fn remove_image(&self, reference: String) -> Answer<pb::ImageRecord>;
     /// The servers of the cluster.

@@ -12,13 +12,15 @@ use skiff_proto::fleet as pb;
 use skiff_proto::fleet::fleet_server::Fleet;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Messages that may wait for a slow agent.
 const QUEUE: usize = 64;
+/// How often who pulls an image is told how far that has come.
+const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
 /// The node whose certificate a request came with; whoever terminates TLS puts it into the request's extensions.
 #[derive(Clone, Debug)]
@@ -73,6 +75,7 @@ impl Fleet for FleetService {
     type HeartbeatStream = Out<pb::BeatAnswer>;
     type CallsStream = ReceiverStream<Result<pb::Call, Status>>;
     type AttachStream = Out<pb::Frame>;
+    type PullImageStream = ReceiverStream<Result<pb::PullProgress, Status>>;
     type ImageStream = Out<pb::ImageChunk>;
 
     async fn join(&self, request: Request<pb::JoinRequest>) -> Result<Response<pb::JoinAnswer>, Status> {
@@ -197,9 +200,23 @@ impl Fleet for FleetService {
         Ok(Response::new(pb::ImageList { images }))
     }
 
-    async fn pull_image(&self, request: Request<pb::PullRequest>) -> Result<Response<pb::ImageRecord>, Status> {
+    async fn pull_image(&self, request: Request<pb::PullRequest>) -> Result<Response<Self::PullImageStream>, Status> {
         administrator(&request)?;
-        Ok(Response::new(self.sessions.api.pull_image(request.into_inner()).await?))
+        let ((tell, progress), (send, receive)) = (watch::channel(pb::PullProgress::default()), mpsc::channel(1));
+        let mut pull = self.sessions.api.pull_image(request.into_inner(), tell);
+        tokio::spawn(async move {
+            let pulled = loop {
+                tokio::select! {
+                    pulled = &mut pull => break pulled,
+                    () = send.closed() => return,
+                    // Who does not read misses some, and holds nothing up.
+                    () = tokio::time::sleep(PROGRESS_EVERY) => drop(send.try_send(Ok(progress.borrow().clone()))),
+                }
+            };
+            let last = pulled.map(|image| pb::PullProgress { image: Some(image), ..progress.borrow().clone() });
+            let _ = send.send(last.map_err(Status::from)).await;
+        });
+        Ok(Response::new(ReceiverStream::new(receive)))
     }
 
     async fn remove_image(&self, request: Request<pb::ImageRequest>) -> Result<Response<pb::ImageRecord>, Status> {

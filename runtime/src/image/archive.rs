@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-use super::digest::{Digest, Hashing};
+use super::digest::Digest;
 use super::guard::{CONTENT_BYTES_MAX, Guard};
 use super::index::ImageRecord;
 use super::name::ImageName;
+use super::room::explained;
 use super::store::ImageStore;
 use super::unpack::decompress;
 use super::{CONFIG_TYPE, ConfigBlob, Descriptor, INDEX_TYPE, LAYER_TYPE, MANIFEST_TYPE, Manifest};
@@ -57,7 +58,7 @@ impl ImageStore {
         fs::create_dir_all(&dir).context(on("make", &dir))?;
         let result = self.take_through(source, &dir);
         let _ = fs::remove_dir_all(&dir);
-        result
+        result.map_err(|error| explained(error, self.dir()))
     }
 
     fn take_through(&self, source: impl Read, dir: &Path) -> Result<Vec<Named>> {
@@ -198,23 +199,6 @@ impl ImageStore {
             put(&format!("blobs/sha256/{}", digest.hex()), size, &mut io::BufReader::new(file))?;
         }
         tar.into_inner().and_then(|mut target| target.flush()).context(what)
-    }
-
-    /// Takes in a blob that a registry or another node sent into a file, checking it once more.
-    pub(super) fn keep_file(&self, file: &Path, expected: &Digest) -> Result<()> {
-        let mut hashing = Hashing::new(fs::File::open(file).context(on("read", file))?);
-        io::copy(&mut hashing, &mut io::sink()).context(on("read", file))?;
-        let (_, actual, _) = hashing.finish();
-        if actual != *expected {
-            let _ = fs::remove_file(file);
-            return Err(Error::Digest {
-                what: "a blob".into(),
-                expected: expected.to_string(),
-                actual: actual.to_string(),
-            });
-        }
-        let path = self.blob_path(expected);
-        fs::rename(file, &path).context(on("store", &path))
     }
 }
 

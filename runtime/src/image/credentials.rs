@@ -86,3 +86,27 @@ fn fits(key: &str, registry: &str, full: &str) -> Option<usize> {
     let covers = full.strip_prefix(key.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
     covers.then_some(key.len())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn docker_configurations() {
+        let config =
+            br#"{"auths":{"https://index.docker.io/v1/":{"auth":"aHViOnB3"},"quay.io":{"username":"q","password":"1"},
+            "quay.io/team":{"username":"t","password":"2"},"*.example.com":{"username":"e","password":"3"}}}"#;
+        let check = |image: &str, expect: Option<&str>| {
+            let name = ImageName::parse(image).unwrap();
+            let got = Credentials::from_docker_config(config, &name)
+                .map(|found| format!("{}:{}", found.username, found.password));
+            assert_eq!(got.as_deref(), expect, "{image}");
+        };
+        check("nginx", Some("hub:pw"));
+        check("quay.io/a/b", Some("q:1"));
+        check("quay.io/team/b", Some("t:2"));
+        check("quay.io/teams/b", Some("q:1"));
+        check("registry.example.com/x", Some("e:3"));
+        check("ghcr.io/x/y", None);
+    }
+}

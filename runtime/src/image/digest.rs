@@ -38,6 +38,14 @@ impl Digest {
         Digest(format!("sha256:{hex}"))
     }
 
+    /// Refuses `what`, whose digest this is, if it was named by another.
+    pub(super) fn must_be(&self, expected: &Digest, what: &str) -> Result<()> {
+        if self == expected {
+            return Ok(());
+        }
+        Err(Error::Digest { what: what.into(), expected: expected.to_string(), actual: self.to_string() })
+    }
+
     /// With its algorithm.
     pub fn as_str(&self) -> &str {
         &self.0

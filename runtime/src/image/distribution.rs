@@ -5,12 +5,17 @@
 
 use std::time::Duration;
 
-use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION, WWW_AUTHENTICATE};
+use reqwest::header::{
+    ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION, RANGE, RETRY_AFTER, WWW_AUTHENTICATE,
+};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
-use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::Mutex;
 
 use super::credentials::Credentials;
+use super::hosts::Endpoint;
+use super::reach::Reach;
+use super::tls::trusting;
+use crate::error::Error;
 
 /// Bytes of an error's text; more is cut off.
 const ERROR_BYTES_MAX: usize = 16 << 10;
@@ -19,12 +24,15 @@ const TOKEN_BYTES_MAX: usize = 256 << 10;
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 /// How long a registry may be silent.
 const SILENT_MAX: Duration = Duration::from_secs(60);
+/// How long it may take over a manifest, a token or an error, byte by byte.
+const TEXT_MAX: Duration = Duration::from_secs(120);
+const REDIRECTS_MAX: usize = 10;
 
 /// Why a registry did not give something.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
     #[error("asking the registry failed")]
-    Transport(#[from] reqwest::Error),
+    Transport(#[source] reqwest::Error),
     /// What it said, with the status that it said it by.
     #[error("the registry answers {0}: {1}")]
     Refused(StatusCode, String),
@@ -32,14 +40,37 @@ pub enum Fault {
     TooLong(usize, &'static str),
     #[error("the registry's {0} cannot be read: {1}")]
     Malformed(&'static str, String),
-    #[error("writing what the registry sends failed")]
-    Write(#[from] std::io::Error),
+    #[error("the registry sends {0} bytes of a blob that has {1} by its manifest; push the image again")]
+    Length(String, u64),
+    #[error("a blob breaks off or stalls again and again, after {0} of {1} bytes; check the network, and try again")]
+    Broken(u64, u64),
+    #[error("the registry leads to {0}, which is not asked: {1}")]
+    Misled(String, &'static str),
+    #[error("its manifest names {0}")]
+    Unfit(String),
+    #[error("the registry has no variant for linux/{0}; build the image for that platform too")]
+    NoVariant(&'static str),
+    #[error("an authority that was named for the registry cannot be used")]
+    Authority(#[from] rustls::Error),
+    /// What it sent was not taken.
+    #[error(transparent)]
+    Store(#[from] Error),
+}
+
+impl From<reqwest::Error> for Fault {
+    fn from(mut error: reqwest::Error) -> Fault {
+        // A store of objects has its signature there, which is as good as a password.
+        if let Some(url) = error.url_mut() {
+            url.set_query(None);
+        }
+        Fault::Transport(error)
+    }
 }
 
 impl Fault {
     /// Whether it means that there is no such image.
     pub fn is_not_found(&self) -> bool {
-        let Fault::Refused(status, text) = self else { return false };
+        let Fault::Refused(status, text) = self else { return matches!(self, Fault::NoVariant(_)) };
         let text = text.to_ascii_lowercase();
         *status == StatusCode::NOT_FOUND || ["not found", "not_found", "unknown"].iter().any(|word| text.contains(word))
     }
@@ -48,8 +79,9 @@ impl Fault {
 /// One repository of a registry, and how to sign in there.
 pub struct Repository {
     client: reqwest::Client,
-    /// `https://registry.example/v2/team/web`
-    base: String,
+    reach: Reach,
+    /// `https://registry.example/v2`
+    base: Url,
     repository: String,
     credentials: Option<Credentials>,
     authorization: Mutex<Option<HeaderValue>>,
@@ -58,28 +90,25 @@ pub struct Repository {
 }
 
 impl Repository {
-    /// `plain`: without TLS. `authorities`: PEM certificates that are trusted beside those that everybody trusts.
-    pub fn new(
-        registry: &str,
-        repository: &str,
-        plain: bool,
-        authorities: &[String],
-        credentials: Option<Credentials>,
-    ) -> Result<Repository, Fault> {
-        let certificates: Result<Vec<_>, _> =
-            authorities.iter().map(|pem| reqwest::Certificate::from_pem(pem.as_bytes())).collect();
-        let client = reqwest::Client::builder()
-            .tls_certs_merge(certificates?)
+    pub fn new(at: &Endpoint, credentials: Option<Credentials>) -> Result<Repository, Fault> {
+        // Another provider may be installed already; any will do.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        // Where the registry of that name is.
+        let host = if at.host == "docker.io" { "index.docker.io" } else { &at.host };
+        let base = Url::parse(&format!("{}://{host}/v2", if at.plain { "http" } else { "https" }));
+        let base = base.map_err(|error| Fault::Malformed("name", error.to_string()))?;
+        let reach = Reach::of(&base);
+        let mut client = reqwest::Client::builder()
+            .redirect(reqwest::redirect::Policy::none())
+            .dns_resolver(reach.clone())
             .connect_timeout(CONNECT_MAX)
             .read_timeout(SILENT_MAX)
-            .user_agent(concat!("skiff/", env!("CARGO_PKG_VERSION")))
-            .build()?;
-        // Where the registry of that name is.
-        let host = if registry == "docker.io" { "index.docker.io" } else { registry };
-        let scheme = if plain { "http" } else { "https" };
-        let base = format!("{scheme}://{host}/v2");
-        let authorization = Mutex::default();
-        Ok(Repository { client, base, repository: repository.into(), credentials, authorization, actions: "pull" })
+            .user_agent(concat!("skiff/", env!("CARGO_PKG_VERSION")));
+        if !at.authorities.is_empty() {
+            client = client.tls_backend_preconfigured(trusting(&at.authorities)?);
+        }
+        let (client, repository, authorization) = (client.build()?, at.repository.clone(), Mutex::default());
+        Ok(Repository { client, reach, base, repository, credentials, authorization, actions: "pull" })
     }
 
     /// The same, to be written to.
@@ -89,23 +118,21 @@ impl Repository {
 
     /// Signs in, where the registry wants that.
     pub async fn sign_in(&self) -> Result<(), Fault> {
-        let response = self.client.get(format!("{}/", self.base)).send().await?;
+        let response = self.send(self.client.get(format!("{}/", self.base))).await?;
         self.answer_challenge(&response).await
     }
 
     /// The manifest of a tag or digest, of at most `bytes_max`, as it is.
     pub async fn manifest(&self, reference: &str, accepted: &[&str], bytes_max: usize) -> Result<Vec<u8>, Fault> {
-        let response = self.get(&format!("manifests/{reference}"), &accepted.join(", ")).await?;
+        let url = self.url(&format!("manifests/{reference}"));
+        let response = self.ask(|| self.client.get(&url).header(ACCEPT, accepted.join(", ")).timeout(TEXT_MAX)).await?;
         read(response, bytes_max, "a manifest").await
     }
 
-    /// Writes a blob. How much of it is taken is for `to` to say.
-    pub async fn blob(&self, digest: &str, to: &mut (impl AsyncWrite + Unpin)) -> Result<(), Fault> {
-        let mut response = self.get(&format!("blobs/{digest}"), "*/*").await?;
-        while let Some(piece) = response.chunk().await? {
-            to.write_all(&piece).await?;
-        }
-        Ok(())
+    /// A blob, from a byte on if the registry can do that. How much of it is taken is for the caller to say.
+    pub async fn blob(&self, digest: &str, from: u64) -> Result<Response, Fault> {
+        let get = || self.client.get(self.url(&format!("blobs/{digest}")));
+        self.ask(|| if from == 0 { get() } else { get().header(RANGE, format!("bytes={from}-")) }).await
     }
 
     /// Whether the repository has a blob.
@@ -122,12 +149,12 @@ impl Repository {
     pub async fn push_blob(&self, digest: &str, length: u64, body: reqwest::Body) -> Result<(), Fault> {
         let begun = self.ask(|| self.client.post(self.url("blobs/uploads/")).header(CONTENT_LENGTH, 0)).await?;
         let part = self.client.patch(place(&begun)?).header(CONTENT_TYPE, "application/octet-stream");
-        let sent = self.signed(part.header(CONTENT_LENGTH, length).body(body), &begun).await.send().await?;
+        let sent = self.send(self.signed(part.header(CONTENT_LENGTH, length).body(body), &begun).await).await?;
         let sent = accepted(sent).await?;
         let mut end = place(&sent)?;
         end.query_pairs_mut().append_pair("digest", digest);
         let end = self.client.put(end).header(CONTENT_LENGTH, 0);
-        accepted(self.signed(end, &sent).await.send().await?).await.map(drop)
+        accepted(self.send(self.signed(end, &sent).await).await?).await.map(drop)
     }
 
     /// Lets a tag or digest stand for a manifest whose blobs are there.
@@ -139,7 +166,7 @@ impl Repository {
 
     /// With what one has signed in by, as long as it goes to the registry itself: a place elsewhere (a store of objects) has its own signature.
     async fn signed(&self, request: RequestBuilder, last: &Response) -> RequestBuilder {
-        let is_here = Url::parse(&self.base).is_ok_and(|base| place(last).is_ok_and(|to| to.origin() == base.origin()));
+        let is_here = place(last).is_ok_and(|to| to.origin() == self.base.origin());
         match self.authorization.lock().await.clone().filter(|_| is_here) {
             Some(authorization) => request.header(AUTHORIZATION, authorization),
             None => request,
@@ -150,9 +177,31 @@ impl Repository {
         format!("{}/{}/{path}", self.base, self.repository)
     }
 
-    /// What is at a path below the repository.
-    async fn get(&self, path: &str, accept: &str) -> Result<Response, Fault> {
-        self.ask(|| self.client.get(self.url(path)).header(ACCEPT, accept)).await
+    /// Every request goes through here, and on to where it is redirected, within the registry's reach. Passwords and tokens stay with whom they were for.
+    async fn send(&self, request: RequestBuilder) -> Result<Response, Fault> {
+        let mut request = request.build()?;
+        let misled =
+            |url: &Url, why| Fault::Misled(format!("{}://{}", url.scheme(), url.host_str().unwrap_or_default()), why);
+        for _ in 0..=REDIRECTS_MAX {
+            if let Some(why) = self.reach.refusal(request.url()) {
+                return Err(misled(request.url(), why));
+            }
+            if request.headers().contains_key(AUTHORIZATION)
+                && (self.base.scheme(), request.url().scheme()) == ("https", "http")
+            {
+                return Err(misled(request.url(), "the password would go there without TLS"));
+            }
+            let again = request.try_clone();
+            let response = self.client.execute(request).await?;
+            let leads_on = response.status().is_redirection() && response.headers().contains_key(LOCATION);
+            let Some(again) = again.filter(|_| leads_on) else { return Ok(response) };
+            request = again;
+            *request.url_mut() = place(&response)?;
+            if request.url().origin() != response.url().origin() {
+                request.headers_mut().remove(AUTHORIZATION);
+            }
+        }
+        Err(misled(request.url(), "there have been too many redirects"))
     }
 
     /// Asks something of the registry; signs in again where a token has ended.
@@ -162,10 +211,13 @@ impl Repository {
             if let Some(authorization) = self.authorization.lock().await.clone() {
                 request = request.header(AUTHORIZATION, authorization);
             }
-            request.send().await
+            self.send(request).await
         };
         let mut response = ask().await?;
-        if response.status() == StatusCode::UNAUTHORIZED && response.headers().contains_key(WWW_AUTHENTICATE) {
+        // Who only keeps the registry's layers has no say in where its password goes.
+        let is_own = response.url().origin() == self.base.origin();
+        if is_own && response.status() == StatusCode::UNAUTHORIZED && response.headers().contains_key(WWW_AUTHENTICATE)
+        {
             self.answer_challenge(&response).await?;
             response = ask().await?;
         }
@@ -196,11 +248,11 @@ impl Repository {
         if !challenge.service.is_empty() {
             url.query_pairs_mut().append_pair("service", &challenge.service);
         }
-        let mut request = self.client.get(url);
+        let mut request = self.client.get(url).timeout(TEXT_MAX);
         if let Some(credentials) = &self.credentials {
             request = request.header(AUTHORIZATION, basic(credentials)?);
         }
-        let response = request.send().await?;
+        let response = self.send(request).await?;
         if !response.status().is_success() {
             return Err(refusal(response.status(), response).await);
         }
@@ -220,10 +272,10 @@ async fn accepted(response: Response) -> Result<Response, Fault> {
     }
 }
 
-/// Where an upload goes on: registries say it in full, or from their own root.
+/// Where an upload or a request goes on: registries say it in full, or from their own root.
 fn place(response: &Response) -> Result<Url, Fault> {
     let said = response.headers().get(LOCATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    response.url().join(said).map_err(|error| Fault::Malformed("place for an upload", error.to_string()))
+    response.url().join(said).map_err(|error| Fault::Malformed("Location", error.to_string()))
 }
 
 /// Where a token is to be had: `Bearer realm="https://auth.example/token",service="registry.example"`.
@@ -277,9 +329,9 @@ async fn read(mut response: Response, most: usize, what: &'static str) -> Result
 
 /// The beginning of what it says.
 async fn refusal(status: StatusCode, mut response: Response) -> Fault {
-    let mut text = Vec::new();
+    let (mut text, deadline) = (Vec::new(), tokio::time::Instant::now() + TEXT_MAX);
     while text.len() < ERROR_BYTES_MAX
-        && let Ok(Some(piece)) = response.chunk().await
+        && let Ok(Ok(Some(piece))) = tokio::time::timeout_at(deadline, response.chunk()).await
     {
         text.extend_from_slice(&piece[..piece.len().min(ERROR_BYTES_MAX - text.len())]);
     }
@@ -291,7 +343,15 @@ async fn refusal(status: StatusCode, mut response: Response) -> Fault {
         });
         Some(each.collect::<Vec<_>>().join("; "))
     });
-    Fault::Refused(status, said.unwrap_or_else(|| String::from_utf8_lossy(&text).trim().chars().take(500).collect()))
+    let said = said.unwrap_or_else(|| String::from_utf8_lossy(&text).into_owned());
+    // It is shown on terminals, which obey what is no text.
+    let mut said: String = said.trim().chars().map(|c| if c.is_control() { ' ' } else { c }).take(500).collect();
+    if let Some(seconds) =
+        response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok())
+    {
+        said += &format!(" (it may be asked again in {seconds} s)");
+    }
+    Fault::Refused(status, said)
 }
 
 #[cfg(test)]

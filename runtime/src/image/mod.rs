@@ -1,8 +1,10 @@
 //! Images on one host: names, a content store with reference counts, archives, registries, and images made on the spot.
 //!
 //! An image is a configuration and a list of layers. Blobs are kept under their digest as they came; each layer is also
-//! unpacked once, under the digest of its tar, to a directory that overlays of any number of containers share.
+//! unpacked once, under the digest of its tar, to a directory that overlays of any number of containers share. Servers keep only
+//! the first, nodes only the second.
 
+mod advice;
 mod archive;
 mod below;
 mod build;
@@ -11,17 +13,27 @@ mod credentials;
 mod digest;
 mod distribution;
 mod document;
+mod download;
+pub mod duration;
 mod elf;
+mod fetch;
 mod guard;
+mod hosts;
 mod index;
+mod layers;
 mod name;
+mod once;
 mod packed;
+mod providers;
 mod push;
+mod reach;
 mod registry;
 mod room;
 mod store;
+mod tls;
 mod unpack;
 mod upload;
+mod zstd;
 
 pub use archive::Named;
 pub use below::Below;
@@ -29,9 +41,11 @@ pub use build::ImageBuilder;
 pub use commit::Scratch;
 pub use credentials::Credentials;
 pub use digest::Digest;
+pub use fetch::Progress;
 pub use index::{Access, ImageRecord, LayerRecord};
 pub use name::ImageName;
 pub use packed::{Content, Summary};
+pub use providers::Providers;
 pub use store::{Collected, ImageStore, Pin, Writing};
 pub use unpack::{decompress, extract};
 pub use upload::Upload;
@@ -39,6 +53,8 @@ pub use upload::Upload;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, Result};
 
 /// What an image says about running it. Field names are those of the OCI image configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,7 +95,9 @@ impl ImageConfig {
 }
 
 /// Builders write `null` for what is empty.
-fn nullable<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(input: D) -> Result<T, D::Error> {
+fn nullable<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
+    input: D,
+) -> std::result::Result<T, D::Error> {
     Ok(Option::<T>::deserialize(input)?.unwrap_or_default())
 }
 
@@ -153,6 +171,12 @@ pub fn architecture() -> &'static str {
         "aarch64" => "arm64",
         other => other,
     }
+}
+
+/// Work with the disk, on a thread that may wait for it.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| Error::Helper(format!("the work on an image ended: {error}")))?
 }
 
 /// The entry of an index that this machine can run.

@@ -5,11 +5,11 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use tokio_util::io::ReaderStream;
 
+use super::advice::{Attempt, told};
 use super::credentials::Credentials;
 use super::digest::Digest;
 use super::distribution::{Fault, Repository};
 use super::name::ImageName;
-use super::registry::told;
 use super::store::ImageStore;
 use crate::error::{Error, Result};
 
@@ -20,8 +20,10 @@ impl ImageStore {
     /// Sends a manifest or index with all that belongs to it to a registry, under a name there.
     pub async fn push(&self, root: &Digest, to: &ImageName, credentials: Option<&Credentials>) -> Result<()> {
         let _writing = self.writing();
-        let repository = self.repository(to, credentials)?.for_pushing();
-        let fault = |fault: Fault| Error::Push { image: to.to_string(), why: told(to, &fault) };
+        let origin = self.hosts().origin(to)?;
+        let attempt = Attempt { registry: &to.registry, with_password: credentials.is_some(), pushing: true };
+        let fault = |fault: Fault| Error::Push { image: to.to_string(), why: told(attempt, &fault) };
+        let repository = Repository::new(&origin, credentials.cloned()).map_err(fault)?.for_pushing();
         repository.sign_in().await.map_err(fault)?;
         // An index comes after the manifests that it names.
         let mut order = vec![root.clone()];

@@ -1,10 +1,13 @@
 //! How much of the disk is left: a server keeps the cluster's own state on the same one, and stops when it is full.
 
+use std::io::ErrorKind;
+use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use nix::sys::statvfs::statvfs;
 
 use super::store::ImageStore;
+use crate::error::{Error, Result};
 
 /// What images leave of a disk, at most.
 const LEFT_MAX: u64 = 2 << 30;
@@ -30,6 +33,28 @@ impl ImageStore {
     pub fn has_room(&self, bytes: u64) -> bool {
         let needed = self.left().load(Ordering::Relaxed).saturating_add(bytes);
         statvfs(self.dir()).map_or(true, |disk| disk.blocks_available() * disk.fragment_size() >= needed)
+    }
+
+    /// The same as an error. What needs nothing always has room.
+    pub(super) fn need_room(&self, bytes: u64) -> Result<()> {
+        if bytes == 0 || self.has_room(bytes) {
+            return Ok(());
+        }
+        let left = self.left().load(Ordering::Relaxed);
+        let what = format!("keep {bytes} bytes more, and leave {} MiB of the disk to others", left >> 20);
+        Err(Error::Io { what, source: ErrorKind::StorageFull.into() })
+    }
+}
+
+/// Says what to do, if an error means that the disk of the store in `dir` is full.
+pub fn explained(error: Error, dir: &Path) -> Error {
+    match error {
+        Error::Io { what, source } if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+            let advice = "free some (`skiff image rm` removes what servers keep), or put --data-dir on a larger disk";
+            let text = format!("no space is left for images in {}; {advice}", dir.display());
+            Error::Io { what, source: std::io::Error::new(source.kind(), text) }
+        }
+        other => other,
     }
 }
 

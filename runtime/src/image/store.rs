@@ -1,7 +1,7 @@
 //! The content store: blobs by digest, unpacked layers by the digest of their tar, and an index of images.
 //!
 //! References are counted from what refers: an image counts for its blobs and layers while it has a name or a container
-//! pins it. [`ImageStore::collect`] removes what counts zero; nothing else ever removes content. An image enters the
+//! pins it. [`ImageStore::collect`] removes what counts zero; nothing else removes content, but that a node drops packed layers. An image enters the
 //! index only after its layers reached the disk, so a power cut leaves a whole image or none.
 //!
 //! Processes may share a store. Each works in a directory of its own, changes the index in its turn, and reads it again when another has changed it;
@@ -10,18 +10,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Read};
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use super::below::Known;
 use super::digest::{Digest, Hashing};
 use super::document::decode;
+use super::hosts::Hosts;
 use super::index::{Access, ImageRecord, Index, IndexFile, LayerRecord};
 use super::name::ImageName;
-use super::unpack::{decompress, unpack};
 use super::{ConfigBlob, Manifest, architecture, choose};
 use crate::error::{Context, Error, Result, on};
 use crate::owned::{OwnDir, turn};
@@ -53,11 +52,13 @@ struct Inner {
     dir: PathBuf,
     /// Where this process puts what is not finished.
     own: OwnDir,
-    insecure: Vec<String>,
+    hosts: Mutex<Hosts>,
     state: Mutex<State>,
     known: Known,
     /// Bytes of the disk that are for others.
     left: AtomicU64,
+    /// Packed layers go when they are unpacked.
+    unpacked_only: AtomicBool,
 }
 
 #[derive(Default)]
@@ -68,7 +69,6 @@ struct State {
     /// Imports and pulls that have put content there which no image refers to yet.
     writers: usize,
     temporary: u64,
-    registries_dir: Option<PathBuf>,
 }
 
 /// Keeps an image while a container uses it.
@@ -126,10 +126,11 @@ impl ImageStore {
         let inner = Inner {
             dir: dir.to_owned(),
             own,
-            insecure: insecure.to_vec(),
+            hosts: Mutex::new(Hosts { insecure: insecure.to_vec(), ..Hosts::default() }),
             state: Mutex::new(state),
             known: Known::default(),
             left: AtomicU64::default(),
+            unpacked_only: AtomicBool::default(),
         };
         Ok(ImageStore { inner: Arc::new(inner) })
     }
@@ -160,8 +161,8 @@ impl ImageStore {
         Ok(done)
     }
 
-    pub(super) fn insecure(&self) -> &[String] {
-        &self.inner.insecure
+    pub(super) fn hosts(&self) -> MutexGuard<'_, Hosts> {
+        self.inner.hosts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -174,6 +175,10 @@ impl ImageStore {
 
     pub(super) fn left(&self) -> &AtomicU64 {
         &self.inner.left
+    }
+
+    pub(super) fn unpacked_only(&self) -> &AtomicBool {
+        &self.inner.unpacked_only
     }
 
     /// Where unpacked layers are.
@@ -306,6 +311,14 @@ impl ImageStore {
         names: &[ImageName],
         pulled: BTreeMap<String, Access>,
     ) -> Result<ImageRecord> {
+        let record = ImageRecord { pulled, ..self.read_image(manifest)? };
+        let layers = record.layers.clone();
+        self.unpack_layers(&layers)?;
+        self.enter(record, names).inspect(|_| self.drop_packed(&layers))
+    }
+
+    /// What a manifest and its configuration say of an image, if this machine can run it.
+    pub(super) fn read_image(&self, manifest: &Digest) -> Result<ImageRecord> {
         let (manifest_digest, manifest) = self.image_manifest(manifest, 0)?;
         let format = |why: &str| Error::Format { what: format!("the manifest {manifest_digest}"), why: why.into() };
         let config = manifest.config.as_ref().ok_or_else(|| format("it names no configuration"))?;
@@ -334,9 +347,8 @@ impl ImageStore {
         if layers.is_empty() || layers.len() > 127 {
             return Err(format("an image has 1 to 127 layers"));
         }
-        self.unpack_layers(&layers)?;
         let size_bytes = manifest.layers.iter().fold(config.size, |sum, layer| sum.saturating_add(layer.size));
-        let record = ImageRecord {
+        Ok(ImageRecord {
             id,
             manifest: manifest_digest,
             names: Vec::new(),
@@ -345,18 +357,8 @@ impl ImageStore {
             size_bytes,
             created: blob.created,
             config: blob.config,
-            pulled,
-        };
-        self.enter(record, names)
-    }
-
-    /// Where certificates of registries' authorities are: `DIR/HOST/ca.crt`, `DIR/HOST:PORT/ca.crt` (PEM).
-    pub fn trust(&self, dir: PathBuf) {
-        self.state().registries_dir = Some(dir);
-    }
-
-    pub(super) fn registries_dir(&self) -> Option<PathBuf> {
-        self.state().registries_dir.clone()
+            pulled: BTreeMap::new(),
+        })
     }
 
     fn image_manifest(&self, digest: &Digest, depth: usize) -> Result<(Digest, Manifest)> {
@@ -369,73 +371,6 @@ impl ImageStore {
             why: format!("it has no image for linux/{}", architecture()),
         })?;
         self.image_manifest(&Digest::parse(&chosen.digest)?, depth + 1)
-    }
-
-    /// Everything that is missing, first beside its place, then (once on the disk) into it.
-    fn unpack_layers(&self, layers: &[LayerRecord]) -> Result<()> {
-        let mut ready: Vec<(PathBuf, PathBuf)> = Vec::new();
-        let mut work = || -> Result<()> {
-            for layer in layers {
-                let place = self.layers_dir().join(layer.dir_name());
-                if place.exists() || ready.iter().any(|(_, have)| *have == place) {
-                    continue;
-                }
-                let temporary = self.temporary();
-                fs::create_dir_all(&temporary).context(on("make", &temporary))?;
-                ready.push((temporary.clone(), place));
-                // A layer without an entry for its root still has an ordinary one.
-                let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-                fs::set_permissions(&temporary, mode).context(on("make", &temporary))?;
-                self.unpack_layer(layer, &temporary)?;
-            }
-            if ready.is_empty() {
-                return Ok(());
-            }
-            let dir = self.layers_dir();
-            let handle = fs::File::open(&dir).context(on("open", &dir))?;
-            // SAFETY: plain syncfs on an open descriptor.
-            crate::sys::check(unsafe { libc::syncfs(handle.as_raw_fd()) } as libc::c_long)
-                .map(drop)
-                .context(on("sync", &dir))?;
-            for (temporary, place) in &ready {
-                // Another import may have been faster; its layer is the same.
-                if fs::rename(temporary, place).is_err() && !place.exists() {
-                    fs::rename(temporary, place).context(on("store", place))?;
-                }
-            }
-            Ok(())
-        };
-        let result = work();
-        for (temporary, _) in &ready {
-            let _ = fs::remove_dir_all(temporary);
-        }
-        result
-    }
-
-    fn unpack_layer(&self, layer: &LayerRecord, target: &Path) -> Result<()> {
-        let path = self.blob_path(&layer.blob);
-        let what = || format!("unpack the layer {}", layer.blob);
-        let file = fs::File::open(&path).context(on("read", &path))?;
-        let mut raw = Hashing::new(io::BufReader::with_capacity(1 << 16, file));
-        let mut hashing = Hashing::new(decompress(&mut raw).context(what)?);
-        unpack(&mut hashing, target).context(what)?;
-        io::copy(&mut hashing, &mut io::sink()).context(what)?;
-        let (rest, diff_id, _) = hashing.finish();
-        drop(rest);
-        io::copy(&mut raw, &mut io::sink()).context(what)?;
-        let (_, blob, _) = raw.finish();
-        for (what, expected, actual) in
-            [("a layer's blob", &layer.blob, blob), ("a layer's content", &layer.diff_id, diff_id)]
-        {
-            if *expected != actual {
-                return Err(Error::Digest {
-                    what: what.into(),
-                    expected: expected.to_string(),
-                    actual: actual.to_string(),
-                });
-            }
-        }
-        Ok(())
     }
 
     fn enter(&self, record: ImageRecord, names: &[ImageName]) -> Result<ImageRecord> {

@@ -18,10 +18,15 @@ use nix::unistd::{Gid, LinkatFlags, Uid, UnlinkatFlags, fchownat, linkat, symlin
 use tar::{Archive, Entry, EntryType};
 
 use super::guard::{CONTENT_BYTES_MAX, Guard, PATH_BYTES_MAX, beyond};
+use super::zstd::Frames;
 use crate::sys::{self, Make};
 
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
+/// So much is written between two looks at the disk.
+const LOOK_BYTES: u64 = 8 << 20;
+/// What an entry takes of a disk beside its content, at most: a block.
+const ENTRY_BYTES: u64 = 4096;
 
 /// Reads a tar, packed or not: gzip and zstd are told by their first bytes.
 pub fn decompress<'a>(mut source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
@@ -38,16 +43,14 @@ pub fn decompress<'a>(mut source: impl Read + 'a) -> io::Result<Box<dyn Read + '
         return Ok(Box::new(flate2::read::MultiGzDecoder::new(whole)));
     }
     if head == [0x28, 0xb5, 0x2f, 0xfd] {
-        let decoder =
-            ruzstd::decoding::StreamingDecoder::new(whole).map_err(|error| io::Error::other(error.to_string()))?;
-        return Ok(Box::new(decoder));
+        return Ok(Box::new(Frames::new(whole)));
     }
     Ok(Box::new(whole))
 }
 
-/// Unpacks a layer's plain tar below `target`, which exists and is empty.
-pub fn unpack(source: impl Read, target: &Path) -> io::Result<()> {
-    unpack_as(source, target, true)
+/// Unpacks a layer's plain tar below `target`, which exists and is empty, for as long as the disk `has_room`.
+pub fn unpack(source: impl Read, target: &Path, has_room: &dyn Fn() -> bool) -> io::Result<()> {
+    unpack_as(source, target, true, has_room)
 }
 
 /// Unpacks any tar, packed or not, below `target`: no name in it has a meaning of its own. The same bounds hold as for layers, and nothing leaves `target`.
@@ -55,12 +58,12 @@ pub fn unpack(source: impl Read, target: &Path) -> io::Result<()> {
 /// # Errors
 /// It is no archive, is beyond a bound, or cannot be written.
 pub fn extract(source: impl Read, target: &Path) -> io::Result<()> {
-    unpack_as(decompress(source)?, target, false)
+    unpack_as(decompress(source)?, target, false, &|| true)
 }
 
-fn unpack_as(source: impl Read, target: &Path, layer: bool) -> io::Result<()> {
+fn unpack_as(source: impl Read, target: &Path, layer: bool, has_room: &dyn Fn() -> bool) -> io::Result<()> {
     let root: OwnedFd = fs::File::open(target)?.into();
-    let mut tree = Tree { root, layer, parent: None, room_bytes: CONTENT_BYTES_MAX };
+    let mut tree = Tree { root, layer, parent: None, room_bytes: CONTENT_BYTES_MAX, has_room };
     // Times of directories last: every file that is put into one changes them.
     let mut directories: Vec<(PathBuf, i64)> = Vec::new();
     let mut archive = Archive::new(Guard::new(source));
@@ -90,7 +93,7 @@ fn unpack_as(source: impl Read, target: &Path, layer: bool) -> io::Result<()> {
     Ok(())
 }
 
-struct Tree {
+struct Tree<'a> {
     root: OwnedFd,
     /// Names may delete what lies below.
     layer: bool,
@@ -98,9 +101,10 @@ struct Tree {
     parent: Option<(PathBuf, Rc<OwnedFd>)>,
     /// How much content may still come.
     room_bytes: u64,
+    has_room: &'a dyn Fn() -> bool,
 }
 
-impl Tree {
+impl Tree<'_> {
     fn parent(&mut self, path: &Path) -> io::Result<Rc<OwnedFd>> {
         if let Some((have, fd)) = &self.parent
             && have == path
@@ -113,6 +117,7 @@ impl Tree {
     }
 
     fn put(&mut self, entry: &mut Entry<impl Read>, path: &Path) -> io::Result<()> {
+        self.count(ENTRY_BYTES)?;
         let metadata = Metadata::read(entry)?;
         let Some(at) = path.file_name() else {
             // The root itself.
@@ -157,14 +162,27 @@ impl Tree {
         Ok(linkat(&dir, file, parent, at, LinkatFlags::empty())?)
     }
 
-    fn write(&mut self, parent: &OwnedFd, at: &OsStr, content: impl Read) -> io::Result<()> {
+    fn write(&mut self, parent: &OwnedFd, at: &OsStr, mut content: impl Read) -> io::Result<()> {
         remove(parent, at)?;
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let mut file = fs::File::from(openat(parent, at, flags, Mode::from_bits_truncate(0o600))?);
-        let written = io::copy(&mut content.take(self.room_bytes.saturating_add(1)), &mut file)?;
-        let left_bytes = self.room_bytes.checked_sub(written);
-        self.room_bytes =
-            left_bytes.ok_or_else(|| beyond(&format!("files of more than {CONTENT_BYTES_MAX} bytes altogether")))?;
+        loop {
+            let written = io::copy(&mut (&mut content).take(LOOK_BYTES), &mut file)?;
+            self.count(written)?;
+            if written < LOOK_BYTES {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Counts what was written, not what was read: a few bytes of an archive can stand for any number.
+    fn count(&mut self, bytes: u64) -> io::Result<()> {
+        let before = self.room_bytes;
+        let too_much = || beyond(&format!("files of more than {CONTENT_BYTES_MAX} bytes altogether"));
+        self.room_bytes = before.checked_sub(bytes).ok_or_else(too_much)?;
+        if before.div_ceil(LOOK_BYTES) != self.room_bytes.div_ceil(LOOK_BYTES) && !(self.has_room)() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         Ok(())
     }
 }
@@ -293,6 +311,10 @@ fn remove(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn unpack(source: impl Read, target: &Path) -> io::Result<()> {
+        super::unpack(source, target, &|| true)
+    }
     use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
     fn tar_of(entries: &[(&str, EntryType, &str)]) -> Vec<u8> {

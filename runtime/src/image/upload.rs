@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use super::commit::Scratch;
 use super::digest::{Digest, Hashing};
 use super::store::ImageStore;
-use crate::error::{Context, Error, Result, on};
+use crate::error::{Context, Result, on};
 
 /// What has come of a blob.
 pub struct Upload {
@@ -46,23 +46,21 @@ impl Upload {
 
     /// Adds a piece. When that fails (the disk is full, say), the upload is of no more use.
     pub fn write(&mut self, piece: &[u8]) -> Result<()> {
-        self.file.write_all(piece).context(|| "write what is uploaded".into())
+        self.file.write_all(piece).context(|| "write a blob".into())
     }
 
     /// Puts it into the store, if its digest is what was said.
     ///
     /// # Errors
-    /// [`Error::Digest`]: other bytes came than were meant.
+    /// [`crate::Error::Digest`]: other bytes came than were meant.
     pub fn keep(self, expected: &Digest) -> Result<()> {
+        self.keep_as("the upload", expected)
+    }
+
+    /// The same, with what an error calls it.
+    pub(super) fn keep_as(self, what: &str, expected: &Digest) -> Result<()> {
         let path = self.path();
-        let (_, actual, _) = self.file.finish();
-        if actual != *expected {
-            return Err(Error::Digest {
-                what: "the upload".into(),
-                expected: expected.to_string(),
-                actual: actual.to_string(),
-            });
-        }
+        self.file.finish().1.must_be(expected, what)?;
         let place = self.store.blob_path(expected);
         fs::rename(&path, &place).context(on("store", &place))
     }
@@ -71,6 +69,7 @@ impl Upload {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::Error;
     use std::io::Read as _;
 
     #[test]

@@ -4,6 +4,7 @@ mod fixture;
 mod guarded;
 mod images;
 mod life;
+mod pulls;
 mod rights;
 mod speed;
 
@@ -16,7 +17,7 @@ fn main() {
     let root = nix::unistd::Uid::effective().is_root();
     let missing = !root && std::env::var_os("CI").is_none();
     let mut trials = Vec::new();
-    let tables: [&[Test]; 5] = [guarded::TESTS, images::TESTS, life::TESTS, rights::TESTS, speed::TESTS];
+    let tables: [&[Test]; 6] = [guarded::TESTS, images::TESTS, life::TESTS, pulls::TESTS, rights::TESTS, speed::TESTS];
     for (name, test) in tables.into_iter().flatten() {
         trials.push(Trial::test(*name, test).with_ignored_flag(missing));
     }

@@ -130,5 +130,13 @@ fn folder(name: &str) -> PathBuf {
 /// A cluster that ends with this process, or when it is dropped.
 async fn cluster(name: &str, servers: usize, agents: usize) -> anyhow::Result<Cluster> {
     tell!("\n==> {name}: {servers} servers, {agents} agents");
-    Cluster::start(&Shape { dir: folder(name), servers, agents, tied: true, uplink: false }).await
+    Cluster::start(&Shape {
+        dir: folder(name),
+        servers,
+        agents,
+        tied: true,
+        uplink: false,
+        registries: Default::default(),
+    })
+    .await
 }

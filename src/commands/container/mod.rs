@@ -20,6 +20,8 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+const DATA_DIR: &str = "/var/lib/skiff/build";
+
 /// Run containers on this machine alone, with Docker's words; no cluster takes part.
 ///
 /// `skiff logs` and `skiff exec` are about pods of the cluster; `skiff container logs` and `skiff container exec` about what `skiff container run` started here.
@@ -29,7 +31,7 @@ pub struct ContainerArgs {
     #[command(subcommand)]
     verb: Verb,
     /// Where images and containers are kept: the same place as for `skiff build`
-    #[arg(long, global = true, default_value = "/var/lib/skiff/build")]
+    #[arg(long, global = true, default_value = DATA_DIR)]
     data_dir: PathBuf,
 }
 
@@ -38,14 +40,7 @@ enum Verb {
     Run(Box<options::RunArgs>),
     /// List containers
     #[command(visible_alias = "ls")]
-    Ps {
-        /// Those that have ended, too
-        #[arg(short, long)]
-        all: bool,
-        /// Nothing but names
-        #[arg(short, long)]
-        quiet: bool,
-    },
+    Ps(PsArgs),
     /// Show what a container has said
     Logs {
         /// Go on until it ends
@@ -78,21 +73,9 @@ enum Verb {
         command: Vec<String>,
     },
     /// Ask containers to end, and end them when they take too long
-    Stop {
-        /// How many seconds they have
-        #[arg(short, long, default_value_t = 10)]
-        time: u64,
-        #[arg(required = true)]
-        names: Vec<String>,
-    },
+    Stop(StopArgs),
     /// Remove containers with all that they wrote, but for volumes
-    Rm {
-        /// Those that run, too
-        #[arg(short, long)]
-        force: bool,
-        #[arg(required = true)]
-        names: Vec<String>,
-    },
+    Rm(RmArgs),
     /// Leads ports of this machine to a container, until it ends
     #[command(hide = true)]
     Ports {
@@ -102,12 +85,74 @@ enum Verb {
     },
 }
 
+#[derive(clap::Args, Debug)]
+pub struct PsArgs {
+    /// Those that have ended, too
+    #[arg(short, long)]
+    all: bool,
+    /// Nothing but names
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+#[derive(clap::Args, Debug)]
+pub struct StopArgs {
+    /// How many seconds they have
+    #[arg(short, long, default_value_t = 10)]
+    time: u64,
+    #[arg(required = true)]
+    names: Vec<String>,
+}
+
+#[derive(clap::Args, Debug)]
+pub struct RmArgs {
+    /// Those that run, too
+    #[arg(short, long)]
+    force: bool,
+    #[arg(required = true)]
+    names: Vec<String>,
+}
+
+/// The verbs that mean nothing else to Skiff, and so need no `container` before them.
+#[derive(clap::Subcommand, Debug)]
+pub enum Short {
+    /// Start a container on this machine alone (skiff container run)
+    Run(Box<Placed<options::RunArgs>>),
+    /// List those containers (skiff container ps)
+    Ps(Placed<PsArgs>),
+    /// End such containers (skiff container stop)
+    Stop(Placed<StopArgs>),
+    /// Remove such containers (skiff container rm)
+    Rm(Placed<RmArgs>),
+}
+
+#[derive(clap::Args, Debug)]
+pub struct Placed<T: clap::Args> {
+    #[command(flatten)]
+    args: T,
+    /// Where images and containers are kept: the same place as for `skiff build`
+    #[arg(long, default_value = DATA_DIR)]
+    data_dir: PathBuf,
+}
+
+impl From<Short> for ContainerArgs {
+    fn from(short: Short) -> ContainerArgs {
+        let (verb, data_dir) = match short {
+            Short::Run(placed) => (Verb::Run(Box::new(placed.args)), placed.data_dir),
+            Short::Ps(placed) => (Verb::Ps(placed.args), placed.data_dir),
+            Short::Stop(placed) => (Verb::Stop(placed.args), placed.data_dir),
+            Short::Rm(placed) => (Verb::Rm(placed.args), placed.data_dir),
+        };
+        ContainerArgs { verb, data_dir }
+    }
+}
+
 pub async fn run(args: ContainerArgs) -> anyhow::Result<ExitCode> {
     let place = || Place::open(&args.data_dir, &[]);
     match args.verb {
         Verb::Run(options) => return run::run(&args.data_dir, *options).await,
         Verb::Ports { to, pid, published } => ports::serve(&published, to, pid).await?,
-        Verb::Ps { all, quiet } => {
+        Verb::Ps(PsArgs { all, quiet }) => {
             let found = end::tidy(&place()?).await?;
             let shown: Vec<_> = found.iter().filter(|one| all || one.runs()).collect();
             match quiet {
@@ -137,14 +182,14 @@ pub async fn run(args: ContainerArgs) -> anyhow::Result<ExitCode> {
             streams::join(session.take_io(), interactive, tty).await?;
             return Ok(streams::code(session.wait().await?));
         }
-        Verb::Stop { time, names } => {
+        Verb::Stop(StopArgs { time, names }) => {
             let place = place()?;
             for name in &names {
                 end::stop(&place.find(name).await?, time).await?;
                 tell!("{name}");
             }
         }
-        Verb::Rm { force, names } => {
+        Verb::Rm(RmArgs { force, names }) => {
             let place = place()?;
             for name in &names {
                 end::remove(&place, &place.find(name).await?, force).await?;

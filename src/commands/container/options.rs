@@ -1,6 +1,7 @@
 //! What `skiff container run` is told, and the container that it means: a function of the options and of what the image says.
 
 use super::ports::Published;
+use crate::registries::RegistryArgs;
 use anyhow::{Context as _, bail, ensure};
 use skiff_runtime::{ContainerSpec, ImageConfig, Mount, Resources, Security};
 use std::path::{Path, PathBuf};
@@ -65,9 +66,8 @@ pub struct RunArgs {
     /// A right to take away
     #[arg(long)]
     pub cap_drop: Vec<String>,
-    /// A registry (host:port) to speak to without TLS
-    #[arg(long)]
-    pub insecure_registry: Vec<String>,
+    #[command(flatten)]
+    pub registries: RegistryArgs,
     pub image: String,
     /// The program and its arguments, in place of the image's own
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

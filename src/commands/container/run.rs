@@ -15,7 +15,8 @@ use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub async fn run(data_dir: &Path, args: RunArgs) -> anyhow::Result<ExitCode> {
-    let place = Place::open(data_dir, &args.insecure_registry)?;
+    let place = Place::open(data_dir, &args.registries.insecure)?;
+    args.registries.apply(place.runtime.images())?;
     ensure!(
         args.publish.is_empty() || args.network == "private",
         "-p leads to a container with --network private only"

@@ -4,6 +4,7 @@ use super::output::say;
 use super::push::{self, read_docker_config};
 use super::target::Cluster;
 use skiff_proto::fleet as pb;
+use std::io::{IsTerminal as _, Write as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -60,7 +61,11 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         }
         Verb::Pull { name, docker_config, cluster } => {
             let docker_config = read_docker_config(docker_config)?;
-            let record = cluster.api()?.pull_image(&name, docker_config).await?;
+            let mut meter = Meter { terminal: std::io::stderr().is_terminal(), shown: None };
+            let show = |text: &str| drop(std::io::stderr().write_all(text.as_bytes()));
+            let record = cluster.api()?.pull_image(&name, docker_config, |progress| show(&meter.step(progress))).await;
+            show(meter.end());
+            let record = record?;
             say(&format!("pulled {}\n", describe(&record)))?;
         }
         Verb::Push(args) => say(&push::run(args).await?)?,
@@ -74,6 +79,33 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// How far a pull has come: on a terminal one line that changes, elsewhere a line for each layer and each tenth.
+struct Meter {
+    terminal: bool,
+    /// Layers and tenths.
+    shown: Option<(u64, u64)>,
+}
+
+impl Meter {
+    /// What to write.
+    fn step(&mut self, progress: &pb::PullProgress) -> String {
+        let &pb::PullProgress { layers, layers_total, bytes, bytes_total, .. } = progress;
+        let Some(percent) = bytes.saturating_mul(100).checked_div(bytes_total) else { return String::new() };
+        let line =
+            format!("{percent:>3}%  {} of {}, {layers} of {layers_total} layers", size(bytes), size(bytes_total));
+        let before = self.shown.replace((layers, percent / 10));
+        match self.terminal {
+            true => format!("\r{line}\x1b[K"),
+            false if before == self.shown => String::new(),
+            false => line + "\n",
+        }
+    }
+
+    fn end(&self) -> &'static str {
+        if self.terminal && self.shown.is_some() { "\n" } else { "" }
+    }
 }
 
 /// An image that the cluster has taken in, in a line.
@@ -122,6 +154,21 @@ pub fn size(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_a_pull_looks_like() {
+        let check = |terminal: bool, bytes_total: u64, steps: &[(u64, u64)], expect: &str| {
+            let mut meter = Meter { terminal, shown: None };
+            let step = |&(layers, bytes)| {
+                meter.step(&pb::PullProgress { layers, layers_total: 2, bytes, bytes_total, image: None })
+            };
+            assert_eq!(steps.iter().map(step).collect::<String>() + meter.end(), expect);
+        };
+        check(true, 0, &[(0, 0)], "");
+        check(true, 200, &[(1, 100)], "\r 50%  100 B of 200 B, 1 of 2 layers\x1b[K\n");
+        let lines = "  1%  2 B of 200 B, 0 of 2 layers\n100%  200 B of 200 B, 2 of 2 layers\n";
+        check(false, 200, &[(0, 2), (0, 9), (2, 200), (2, 200)], lines);
+    }
 
     #[test]
     fn what_a_list_looks_like() {

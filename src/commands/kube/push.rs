@@ -1,6 +1,7 @@
 //! Sending an image to a registry, from this machine: for `skiff image push` and `skiff build --push=TO`.
 
 use super::target::Cluster;
+use crate::registries::RegistryArgs;
 use crate::transfer;
 use anyhow::Context as _;
 use skiff_proto::fleet as pb;
@@ -17,9 +18,8 @@ pub struct PushArgs {
     /// A Docker configuration with the registry's password [default: $DOCKER_CONFIG/config.json or ~/.docker/config.json, where there is one]
     #[arg(long)]
     docker_config: Option<PathBuf>,
-    /// A registry (host:port) to speak to without TLS
-    #[arg(long)]
-    insecure_registry: Vec<String>,
+    #[command(flatten)]
+    registries: RegistryArgs,
     /// Where `skiff build` keeps images
     #[arg(long, default_value = "/var/lib/skiff/build")]
     data_dir: PathBuf,
@@ -43,7 +43,8 @@ pub async fn run(args: PushArgs) -> anyhow::Result<String> {
 }
 
 fn open(dir: &Path, args: &PushArgs) -> anyhow::Result<ImageStore> {
-    let store = ImageStore::open(dir, &args.insecure_registry)?;
+    let store = ImageStore::open(dir, &args.registries.insecure)?;
+    args.registries.apply(&store)?;
     store.trust(args.data_dir.join("registries"));
     Ok(store)
 }

@@ -11,13 +11,14 @@ mod home;
 mod keep;
 
 use super::Shared;
+use crate::registries::PullArgs;
 use crate::transfer;
 use skiff_apiserver::Service;
 use skiff_fleet::NodeApiError;
 use skiff_proto::fleet as pb;
 use skiff_registry::Held;
 use skiff_runtime::ImageStore;
-use skiff_runtime::image::{Credentials, Digest, ImageName};
+use skiff_runtime::image::{Credentials, Digest, ImageName, Progress};
 use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -35,8 +36,9 @@ pub struct Images {
 }
 
 impl Images {
-    pub fn open(dir: &Path, insecure_registries: &[String]) -> anyhow::Result<Images> {
-        let store = ImageStore::open(dir, insecure_registries)?;
+    pub fn open(dir: &Path, registries: &PullArgs) -> anyhow::Result<Images> {
+        let store = ImageStore::open(dir, &registries.hosts.insecure)?;
+        registries.apply(&store)?;
         // Beside the folders of server and agent, which both read it.
         if let Some(data_dir) = dir.parent().and_then(Path::parent) {
             store.trust(data_dir.join("registries"));
@@ -129,12 +131,19 @@ pub async fn take(
 }
 
 /// Fetches an image from its registry and keeps it for the cluster.
-pub async fn pull(shared: &Arc<Shared>, request: pb::PullRequest) -> Result<pb::ImageRecord, NodeApiError> {
+pub async fn pull(
+    shared: &Arc<Shared>,
+    request: pb::PullRequest,
+    progress: tokio::sync::watch::Sender<pb::PullProgress>,
+) -> Result<pb::ImageRecord, NodeApiError> {
     let name = ImageName::parse(&request.reference).map_err(refused)?;
     let credentials = Credentials::from_docker_config(&request.docker_config, &name);
     let entering = shared.images.entering.read().await;
-    let pulled = shared.images.store.pull_packed(&request.reference, credentials.as_ref()).await;
-    let (manifest, name) = pulled.map_err(refused)?;
+    let tell = |Progress { layers, layers_total, bytes, bytes_total }| {
+        progress.send_replace(pb::PullProgress { layers, layers_total, bytes, bytes_total, image: None });
+    };
+    let pulled = shared.images.store.pull_packed(&name, credentials.as_ref(), &tell).await;
+    let manifest = pulled.map_err(refused)?;
     let records = enter(shared, vec![(name, manifest)], entering).await?;
     records.into_iter().next().ok_or_else(|| refused("nothing was pulled"))
 }

@@ -27,6 +27,12 @@ pub enum Outcome {
 /// Removes images until there is room, the one that was used longest ago first. Never one that a container has, or that a pod of this node names: that is looked
 /// at again for each, for pods may come meanwhile.
 pub fn remove_images(images: &ImageStore, level: &dyn Fn() -> Arc<Desired>, is_enough: &dyn Fn() -> bool) -> Outcome {
+    // First what pulls have left that failed: it belongs to no image.
+    if !is_enough()
+        && let Err(error) = images.collect()
+    {
+        tracing::warn!("the disk is short, and what belongs to no image cannot be removed: {error}");
+    }
     let mut tried = BTreeSet::new();
     loop {
         if is_enough() {

@@ -1,24 +1,10 @@
-//! Times as Docker writes them: `1m30s`, `500ms`, `1.5h` (Go's time.ParseDuration).
+//! The times of a health check, which has a shortest one.
 
 use std::time::Duration;
 
-const UNITS: [(&str, f64); 7] =
-    [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
-
 /// None for what is no time, or less than a millisecond, which a health check cannot keep to.
 pub fn read(text: &str) -> Option<Duration> {
-    let mut rest = text;
-    let mut seconds = 0.0;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let number: f64 = rest[..digits].parse().ok()?;
-        let after = &rest[digits..];
-        let unit = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
-        seconds += number * UNITS.iter().find(|(name, _)| *name == &after[..unit])?.1;
-        rest = &after[unit..];
-    }
-    // A century is more than any check waits.
-    (0.001..=3.2e9).contains(&seconds).then(|| Duration::from_nanos((seconds * 1e9).round() as u64))
+    skiff_runtime::image::duration::read(text).filter(|time| *time >= Duration::from_millis(1))
 }
 
 #[cfg(test)]
@@ -27,18 +13,6 @@ mod tests {
 
     #[test]
     fn times() {
-        let check = |text: &str, expect: Option<u64>| {
-            assert_eq!(read(text), expect.map(Duration::from_millis), "{text}");
-        };
-        check("30s", Some(30_000));
-        check("1m30s", Some(90_000));
-        check("1.5h", Some(5_400_000));
-        check("1ms", Some(1));
-        check("1us", None);
-        check("30", None);
-        check("", None);
-        check("s", None);
-        check("1x", None);
-        check("99999999999999h", None);
+        assert_eq!(["1ms", "1us", "0s"].map(read), [Some(Duration::from_millis(1)), None, None]);
     }
 }

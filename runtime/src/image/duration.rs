@@ -1,0 +1,49 @@
+//! Times as Dockerfiles and credential providers write them: `1m30s`, `500ms`, `1.5h` (Go's time.ParseDuration).
+
+use std::time::Duration;
+
+const UNITS: [(&str, f64); 7] =
+    [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
+
+/// None for what is no time.
+pub fn read(text: &str) -> Option<Duration> {
+    let mut rest = match text {
+        "" => return None,
+        "0" => "",
+        text => text,
+    };
+    let mut seconds = 0.0;
+    while !rest.is_empty() {
+        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+        let number: f64 = rest[..digits].parse().ok()?;
+        let after = &rest[digits..];
+        let unit = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
+        seconds += number * UNITS.iter().find(|(name, _)| *name == &after[..unit])?.1;
+        rest = &after[unit..];
+    }
+    // A century is more than anybody waits.
+    (0.0..=3.2e9).contains(&seconds).then(|| Duration::from_nanos((seconds * 1e9).round() as u64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times() {
+        let check = |text: &str, expect: Option<u64>| {
+            assert_eq!(read(text), expect.map(Duration::from_millis), "{text}");
+        };
+        check("30s", Some(30_000));
+        check("1m30s", Some(90_000));
+        check("1.5h", Some(5_400_000));
+        check("1ms", Some(1));
+        check("0s", Some(0));
+        check("0", Some(0));
+        check("30", None);
+        check("", None);
+        check("s", None);
+        check("1x", None);
+        check("99999999999999h", None);
+    }
+}

@@ -1,0 +1,191 @@
+//! One image from one repository: its manifest, its configuration, and then its layers, a few at a time. A layer that has come is unpacked while the
+//! others are still on their way.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use futures_util::TryStreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::Semaphore;
+
+use super::digest::Digest;
+use super::distribution::{Fault, Repository};
+use super::document::decode;
+use super::download::download;
+use super::index::LayerRecord;
+use super::layers::Unpacked;
+use super::name::ImageName;
+use super::store::{DOCUMENT_BYTES_MAX, ImageStore};
+use super::{Descriptor, Manifest, architecture, blocking, choose};
+
+/// Blobs that are fetched at the same time.
+const FETCHES_MAX: usize = 3;
+/// Layers that are unpacked at the same time: pods run on the same cores.
+const UNPACKS_MAX: usize = 2;
+/// Bytes of a packed layer.
+const BLOB_BYTES_MAX: u64 = 64 << 30;
+/// Of what is only kept; what is run has fewer.
+const LAYERS_MAX: usize = 1000;
+const ACCEPTED: [&str; 4] = [
+    "application/vnd.oci.image.index.v1+json",
+    "application/vnd.oci.image.manifest.v1+json",
+    "application/vnd.docker.distribution.manifest.list.v2+json",
+    "application/vnd.docker.distribution.manifest.v2+json",
+];
+
+/// How far a pull has come with the layers that were not here.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// Those that have come.
+    pub layers: u64,
+    /// All of them.
+    pub layers_total: u64,
+    /// Packed bytes that have come.
+    pub bytes: u64,
+    /// All of them.
+    pub bytes_total: u64,
+}
+
+/// What is wanted.
+pub struct Fetch<'a> {
+    pub store: &'a ImageStore,
+    pub name: &'a ImageName,
+    /// To be run here, not only kept.
+    pub unpacked: bool,
+    pub tell: &'a (dyn Fn(Progress) + Sync),
+}
+
+/// Layers by their blobs: the length of each, and what it is unpacked as.
+type Layers = BTreeMap<Digest, (u64, Option<LayerRecord>)>;
+
+impl Fetch<'_> {
+    /// Brings what is missing; the image's manifest.
+    pub async fn from(&self, repository: &Repository) -> Result<Digest, Fault> {
+        repository.sign_in().await?;
+        let (text, manifest) = self.chosen(repository).await?;
+        let config = configuration(&manifest).map_err(Fault::Unfit)?;
+        let id = Digest::parse(&config.digest)?;
+        if !self.store.has_blob(&id) {
+            download(self.store, repository, (&id, config.size), &|_| {}).await?;
+        }
+        let (digest, _) = self.store.put_blob(&text[..], None)?;
+        // What cannot run here is refused before any layer is fetched.
+        let records = if self.unpacked { self.store.read_image(&digest)?.layers } else { Vec::new() };
+        let mut layers = Layers::new();
+        for (number, layer) in manifest.layers.iter().enumerate() {
+            let record = records.get(number);
+            if record.is_none_or(|record| !self.store.does_without(record)) {
+                layers.insert(Digest::parse(&layer.digest)?, (layer.size, record.cloned()));
+            }
+        }
+        self.layers(repository, layers).await?;
+        Ok(digest)
+    }
+
+    /// The manifest that the name stands for; of several, the one for this machine.
+    async fn chosen(&self, repository: &Repository) -> Result<(Vec<u8>, Manifest), Fault> {
+        let (text, manifest) = self.manifest(repository, self.name.digest.as_ref()).await?;
+        if manifest.manifests.is_empty() {
+            return Ok((text, manifest));
+        }
+        let chosen = choose(&manifest.manifests).ok_or(Fault::NoVariant(architecture()))?;
+        self.manifest(repository, Some(&Digest::parse(&chosen.digest)?)).await
+    }
+
+    async fn manifest(&self, repository: &Repository, digest: Option<&Digest>) -> Result<(Vec<u8>, Manifest), Fault> {
+        let reference = digest.map(Digest::as_str).or(self.name.tag.as_deref()).unwrap_or("latest");
+        let text = repository.manifest(reference, &ACCEPTED, DOCUMENT_BYTES_MAX as usize).await?;
+        if let Some(expected) = digest {
+            Digest::of(&text).must_be(expected, "the registry's manifest")?;
+        }
+        let manifest = decode(&text).map_err(|why| Fault::Malformed("manifest", why))?;
+        Ok((text, manifest))
+    }
+
+    async fn layers(&self, repository: &Repository, layers: Layers) -> Result<(), Fault> {
+        let absent = layers.iter().filter(|(blob, _)| !self.store.has_blob(blob));
+        let absent: &BTreeMap<Digest, u64> = &absent.map(|(blob, (size, _))| (blob.clone(), *size)).collect();
+        let all =
+            Progress { layers_total: absent.len() as u64, bytes_total: absent.values().sum(), ..Progress::default() };
+        self.store.need_room(all.bytes_total)?;
+        let progress = Mutex::new(all);
+        let count = &|layers: u64, bytes: u64| {
+            let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
+            progress.layers += layers;
+            progress.bytes += bytes;
+            (self.tell)(*progress);
+        };
+        count(0, 0);
+        let (fetches, unpacks) = (&Semaphore::new(FETCHES_MAX), &Semaphore::new(UNPACKS_MAX));
+        let mut layers = Vec::from_iter(layers);
+        // The longest first: the others are done while it is.
+        layers.sort_by_key(|(_, (size, _))| std::cmp::Reverse(*size));
+        let mut work = FuturesUnordered::new();
+        for (blob, (size, record)) in layers {
+            work.push(async move {
+                if absent.contains_key(&blob) {
+                    let _slot = fetches.acquire().await;
+                    download(self.store, repository, (&blob, size), &|bytes| count(0, bytes)).await?;
+                    count(1, 0);
+                }
+                let Some(record) = record else { return Ok(None) };
+                let (_slot, store) = (unpacks.acquire().await, self.store.clone());
+                Ok::<_, Fault>(blocking(move || store.unpack_beside(&record)).await?)
+            });
+        }
+        let mut ready = Ready::default();
+        while let Some(unpacked) = work.try_next().await? {
+            ready.0.extend(unpacked);
+        }
+        let (store, ready) = (self.store.clone(), std::mem::take(&mut ready.0));
+        Ok(blocking(move || store.settle(&ready)).await?)
+    }
+}
+
+/// Layers that wait for the others. If those never come they are deleted, which takes too long for a thread that runs tasks.
+#[derive(Default)]
+struct Ready(Vec<Unpacked>);
+
+impl Drop for Ready {
+    fn drop(&mut self) {
+        let layers = std::mem::take(&mut self.0);
+        if let Ok(executor) = tokio::runtime::Handle::try_current() {
+            executor.spawn_blocking(move || drop(layers));
+        }
+    }
+}
+
+/// The configuration of a manifest that is within all bounds.
+fn configuration(manifest: &Manifest) -> Result<&Descriptor, String> {
+    let config = manifest.config.as_ref().filter(|_| manifest.manifests.is_empty());
+    let config =
+        config.ok_or("no configuration (Docker's first form has none: push the image again with a newer tool)")?;
+    if manifest.layers.len() > LAYERS_MAX {
+        return Err(format!("{} layers, more than the {LAYERS_MAX} that are taken", manifest.layers.len()));
+    }
+    let layers = manifest.layers.iter().map(|layer| (layer.size, BLOB_BYTES_MAX));
+    match layers.chain([(config.size, DOCUMENT_BYTES_MAX)]).find(|(size, most)| size > most) {
+        Some((size, most)) => Err(format!("a blob of {size} bytes, more than the {most} that are taken")),
+        None => Ok(config),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn manifests_have_bounds() {
+        let check = |config: Option<u64>, layers: &[u64], expect: bool| {
+            let blob = |size| Descriptor { size, ..Descriptor::default() };
+            let layers = layers.iter().copied().map(blob).collect();
+            let manifest = Manifest { config: config.map(blob), layers, ..Manifest::default() };
+            assert_eq!(configuration(&manifest).is_ok(), expect, "{config:?} {}", manifest.layers.len());
+        };
+        check(Some(DOCUMENT_BYTES_MAX), &[BLOB_BYTES_MAX; LAYERS_MAX], true);
+        check(None, &[1], false);
+        check(Some(DOCUMENT_BYTES_MAX + 1), &[1], false);
+        check(Some(1), &[1, u64::MAX], false);
+        check(Some(1), &[1; LAYERS_MAX + 1], false);
+    }
+}

@@ -1,0 +1,169 @@
+//! What a machine's administrator says about registries: who signs for one, whether it has TLS at all, and who is asked in its place.
+//!
+//! Each registry has a folder, `HOST` or `HOST:PORT`, with the files `ca.crt` and `mirrors`. They are read for each pull, so that a pod that waits for
+//! its image gets it as soon as the file is there.
+
+use std::io::{self, Read};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use reqwest::Url;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+
+use super::name::ImageName;
+use super::providers::Providers;
+use crate::error::{Context, Error, Result, on};
+
+/// Where the registries' folders are, whatever is run.
+pub const REGISTRIES_DIR: &str = "/etc/skiff/registries";
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// What one process was told, beside [`REGISTRIES_DIR`].
+#[derive(Clone, Default)]
+pub struct Hosts {
+    /// Registries without TLS.
+    pub insecure: Vec<String>,
+    /// More folders of registries.
+    pub dir: Option<PathBuf>,
+    /// Registries, each with an authority that signs for it.
+    pub authorities: Vec<(String, CertificateDer<'static>)>,
+    /// Who knows the machine's own passwords.
+    pub providers: Providers,
+}
+
+/// A repository at a registry, or at a mirror of it.
+#[derive(Debug)]
+pub struct Endpoint {
+    /// `host` or `host:port`.
+    pub host: String,
+    pub repository: String,
+    /// Without TLS.
+    pub plain: bool,
+    /// Trusted beside those that the machine trusts.
+    pub authorities: Vec<CertificateDer<'static>>,
+}
+
+impl Hosts {
+    /// Where an image's name leads.
+    pub fn origin(&self, name: &ImageName) -> Result<Endpoint> {
+        let host = name.registry.clone();
+        let authorities = self.authorities_of(&host)?;
+        let plain = self.insecure.contains(&host) || (is_local(&host) && authorities.is_empty());
+        Ok(Endpoint { host, repository: name.repository.clone(), plain, authorities })
+    }
+
+    /// Who is asked before that, in order.
+    pub fn mirrors(&self, name: &ImageName) -> Result<Vec<Endpoint>> {
+        let mut all = Vec::new();
+        for (path, text) in self.files(&name.registry, "mirrors")? {
+            let format = |why| Error::Format { what: path.display().to_string(), why };
+            for mirror in mirrors(&text, &name.repository).map_err(format)? {
+                all.push(Endpoint { authorities: self.authorities_of(&mirror.host)?, ..mirror });
+            }
+        }
+        Ok(all)
+    }
+
+    /// Trusts the authorities in a file (PEM) for one registry.
+    pub fn trust(&mut self, host: &str, path: &Path) -> Result<()> {
+        let found = certificates(path, &read(path).context(on("read", path))?)?;
+        self.authorities.extend(found.into_iter().map(|authority| (host.to_owned(), authority)));
+        Ok(())
+    }
+
+    fn authorities_of(&self, host: &str) -> Result<Vec<CertificateDer<'static>>> {
+        let named = self.authorities.iter().filter(|(of, _)| of == host);
+        let mut all: Vec<_> = named.map(|(_, authority)| authority.clone()).collect();
+        for (path, text) in self.files(host, "ca.crt")? {
+            all.extend(certificates(&path, &text)?);
+        }
+        Ok(all)
+    }
+
+    /// The files of this name that a registry has, with what they say.
+    fn files(&self, host: &str, name: &str) -> Result<Vec<(PathBuf, String)>> {
+        let mut found = Vec::new();
+        let dirs = self.dir.as_deref().into_iter().chain([Path::new(REGISTRIES_DIR)]);
+        // Whoever writes a pod says what the registry is called, and may say `..`.
+        for path in dirs.filter(|_| !host.starts_with('.')).map(|dir| dir.join(host).join(name)) {
+            match read(&path) {
+                Ok(text) => found.push((path, text)),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error).context(on("read", &path)),
+            }
+        }
+        Ok(found)
+    }
+}
+
+fn read(path: &Path) -> io::Result<String> {
+    io::read_to_string(std::fs::File::open(path)?.take(FILE_BYTES_MAX))
+}
+
+fn certificates(path: &Path, text: &str) -> Result<Vec<CertificateDer<'static>>> {
+    let found: std::result::Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    found.ok().filter(|found| !found.is_empty()).ok_or_else(|| Error::Format {
+        what: path.display().to_string(),
+        why: "it must hold certificates in PEM form (-----BEGIN CERTIFICATE-----)".into(),
+    })
+}
+
+/// Whether a registry is on this machine by its very name: it needs no TLS, unless an authority is named for it.
+fn is_local(registry: &str) -> bool {
+    let host = match registry.strip_prefix('[') {
+        Some(rest) => rest.split(']').next(),
+        None => registry.split(':').next(),
+    };
+    host.is_some_and(|host| host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback()))
+}
+
+/// A repository at each mirror that a file names: one a line, as `[http[s]://]HOST[:PORT][/PREFIX]`.
+fn mirrors(text: &str, repository: &str) -> std::result::Result<Vec<Endpoint>, String> {
+    let mirror = |line: &str| {
+        let url = if line.contains("://") { Url::parse(line) } else { Url::parse(&format!("https://{line}")) }.ok()?;
+        let is_bare = matches!(url.scheme(), "http" | "https") && !line.contains(['@', '?', ' ']);
+        is_bare.then(|| Endpoint {
+            host: url.authority().to_owned(),
+            repository: format!("{}/{repository}", url.path().trim_end_matches('/'))[1..].to_owned(),
+            plain: url.scheme() == "http",
+            authorities: Vec::new(),
+        })
+    };
+    let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
+    // Not the line itself: it may hold a password, and this goes into a pod's events.
+    let wrong = |number: usize| format!("line {number} must be https://HOST[:PORT][/PREFIX], or the same with http");
+    let lines = (1..).zip(lines).filter(|(_, line)| !line.is_empty());
+    lines.map(|(number, line)| mirror(line).ok_or_else(|| wrong(number))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_of_mirrors() {
+        let check = |text: &str, expect: &str| {
+            let show = |at: &Endpoint| format!("{} {} {}", at.plain, at.host, at.repository);
+            let got = mirrors(text, "library/web").map(|all| all.iter().map(show).collect::<Vec<_>>().join(", "));
+            assert_eq!(got.unwrap_or_else(|why| why[..6].to_owned()), expect, "{text}");
+        };
+        check("# none\n\n", "");
+        check("m.example", "false m.example library/web");
+        check("https://m.example:8443/hub/ # ours", "false m.example:8443 hub/library/web");
+        check("http://a:5000\r\n[::1]:1/x/y", "true a:5000 library/web, false [::1]:1 x/y/library/web");
+        check("a\n\nftp://b", "line 3");
+        check("https://user:secret@m.example", "line 1");
+        check("a/x b/y", "line 1");
+    }
+
+    #[test]
+    fn registries_on_this_machine() {
+        let check = |registry: &str, expect: bool| assert_eq!(is_local(registry), expect, "{registry}");
+        check("localhost:5000", true);
+        check("127.0.0.2", true);
+        check("[::1]:5000", true);
+        check("127.evil.example", false);
+        check("localhost.example", false);
+    }
+}

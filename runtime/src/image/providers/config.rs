@@ -1,0 +1,102 @@
+//! The kubelet's CredentialProviderConfig, v1: which programs know passwords, and for which images.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+
+use super::pattern;
+use crate::image::duration;
+
+const VERSION: &str = "kubelet.config.k8s.io/v1";
+/// What plugins speak; the three say the same.
+const PROTOCOLS: [&str; 3] = ["v1", "v1beta1", "v1alpha1"];
+const PROTOCOL_GROUP: &str = "credentialprovider.kubelet.k8s.io/";
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct Config {
+    api_version: String,
+    kind: String,
+    providers: Vec<Provider>,
+}
+
+/// One program.
+#[derive(Deserialize, Default)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct Provider {
+    /// Of its file.
+    pub name: String,
+    pub match_images: Vec<String>,
+    pub api_version: String,
+    pub args: Option<Vec<String>>,
+    pub env: Option<Vec<Variable>>,
+    default_cache_duration: String,
+    token_attributes: Option<serde_json::Value>,
+}
+
+#[derive(Deserialize)]
+pub struct Variable {
+    pub name: String,
+    pub value: String,
+}
+
+impl Provider {
+    /// How long an answer is good that does not say.
+    pub fn good_for(&self) -> Option<Duration> {
+        duration::read(&self.default_cache_duration)
+    }
+
+    fn flaw(&self) -> Option<&'static str> {
+        let protocol = self.api_version.strip_prefix(PROTOCOL_GROUP).unwrap_or_default();
+        Some(if matches!(self.name.as_str(), "" | "." | "..") || self.name.contains(['/', ' ']) {
+            "name must be that of a file, without a folder"
+        } else if !PROTOCOLS.contains(&protocol) {
+            "apiVersion must be credentialprovider.kubelet.k8s.io/v1"
+        } else if self.match_images.is_empty() || !self.match_images.iter().all(|one| pattern::is_valid(one)) {
+            "matchImages must list HOST[:PORT][/PATH], with * in hosts only"
+        } else if self.good_for().is_none() {
+            "defaultCacheDuration must be a time such as 12h or 0s"
+        } else if self.token_attributes.is_some() {
+            "tokenAttributes is not supported, as plugins get no tokens of service accounts here: leave it out"
+        } else {
+            return None;
+        })
+    }
+}
+
+/// The providers of a file in YAML or JSON; or what is wrong with it.
+pub fn read(text: &str) -> Result<Vec<Provider>, String> {
+    let config: Config = serde_yaml::from_str(text).map_err(|error| error.to_string())?;
+    if config.api_version != VERSION || config.kind != "CredentialProviderConfig" {
+        return Err(format!("it must be a CredentialProviderConfig of {VERSION}"));
+    }
+    let flaw = config.providers.iter().find_map(|one| Some(format!("provider {:?}: {}", one.name, one.flaw()?)));
+    flaw.map_or(Ok(config.providers), Err)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn configurations() {
+        let good = "apiVersion: kubelet.config.k8s.io/v1\nkind: CredentialProviderConfig\nproviders:\n\
+            - {name: cloud, matchImages: ['*.example'], defaultCacheDuration: 12h, args: [get],\n    \
+            apiVersion: credentialprovider.kubelet.k8s.io/v1, env: [{name: A, value: b}]}";
+        let check = |from: &str, to: &str, expect: &str| {
+            let got = read(&good.replace(from, to)).err().unwrap_or("taken".into());
+            assert!(got.contains(expect), "{to}: {got}");
+        };
+        check("12h", "0s", "taken");
+        check("[get]", "null", "taken");
+        check("12h", "-1h", "defaultCacheDuration must");
+        check("cloud", "../cloud", "name must");
+        check("'*.example'", "", "matchImages must");
+        check("*.example", "example/*", "matchImages must");
+        check("*.example", "example:*", "matchImages must");
+        check("v1,", "v2,", "apiVersion must");
+        check("ProviderConfig", "", "must be a CredentialProviderConfig");
+        check("args: [get]", "tokenAttributes: {cacheType: Token}", "not supported");
+        check("args", "arguments", "unknown field");
+    }
+}

@@ -1,0 +1,66 @@
+//! Which images a provider, or one of its passwords, is for: `*.registry.example:5000/team`.
+//!
+//! Source: Kubernetes, "Configure a kubelet image credential provider", image matching.
+
+/// Whether a pattern covers a repository (`host[:port]/path`): the hosts fit label by label, the ports are the same, and the path begins with the pattern's.
+pub fn covers(pattern: &str, repository: &str) -> bool {
+    let ((hosts, port, prefix), (host, own_port, path)) = (parts(pattern), parts(repository));
+    // Docker's configurations name the API, not a repository.
+    let prefix = prefix.strip_prefix("v1/").or(prefix.strip_prefix("v2/")).unwrap_or(prefix);
+    let (globs, labels) = (hosts.split('.'), host.split('.'));
+    port == own_port
+        && path.starts_with(prefix)
+        && globs.clone().count() == labels.clone().count()
+        && globs.zip(labels).all(|(glob, label)| fits(glob, label))
+}
+
+/// Whether it can cover anything: only the host may have a `*`.
+pub fn is_valid(pattern: &str) -> bool {
+    let (host, port, path) = parts(pattern);
+    !host.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit()) && !path.contains('*')
+}
+
+/// Orders patterns: who says more is greater.
+pub fn precision(pattern: &str) -> (usize, usize) {
+    let (host, _, path) = parts(pattern);
+    (host.bytes().filter(|byte| *byte != b'*').count(), path.len())
+}
+
+/// Host, port and path.
+fn parts(text: &str) -> (&str, &str, &str) {
+    let text = text.trim_start_matches("https://").trim_start_matches("http://");
+    let (authority, path) = text.split_once('/').unwrap_or((text, ""));
+    let (host, port) = authority.rsplit_once(':').filter(|_| !authority.ends_with(']')).unwrap_or((authority, ""));
+    (if host == "index.docker.io" { "docker.io" } else { host }, port, path)
+}
+
+fn fits(glob: &str, label: &str) -> bool {
+    let Some((head, rest)) = glob.split_once('*') else { return glob == label };
+    let (middle, tail) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let Some(between) = label.strip_prefix(head).and_then(|left| left.strip_suffix(tail)) else { return false };
+    middle.split('*').try_fold(between, |left, part| Some(&left[left.find(part)? + part.len()..])).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns() {
+        let check =
+            |pattern: &str, image: &str, expect| assert_eq!(covers(pattern, image), expect, "{pattern} {image}");
+        check("r.example", "r.example/web", true);
+        check("r.example", "r.example.evil/web", false);
+        check("*.r.*.example", "123.r.north-1.example/a/b", true);
+        check("*.example", "a.b.example/web", false);
+        check("*.r.example", "r.example/web", false);
+        check("a*-*z.example", "ab-yz.example/web", true);
+        check("a*-*z.example", "abyz.example/web", false);
+        check("a*a.example", "a.example/web", false);
+        check("r.example", "r.example:5000/web", false);
+        check("r.example:5000/team", "r.example:5000/team/web", true);
+        check("r.example:5000/team", "r.example:5000/other/web", false);
+        check("https://r.example/v2/", "r.example/web", true);
+        check("[::1]", "[::1]/web", true);
+    }
+}

@@ -1,0 +1,63 @@
+//! Zstandard as layers have it: any number of frames, and between them frames to be skipped (RFC 8878, 3.1). Podman's `zstd:chunked` gives each file a
+//! frame of its own; the library reads one.
+
+use std::io::{self, BufRead, Read};
+
+use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
+use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
+
+/// The content of all frames, one after the other.
+pub struct Frames<R> {
+    source: io::BufReader<R>,
+    decoder: FrameDecoder,
+}
+
+impl<R: Read> Frames<R> {
+    pub fn new(source: R) -> Frames<R> {
+        Frames { source: io::BufReader::new(source), decoder: FrameDecoder::new() }
+    }
+
+    fn next_frame(&mut self) -> io::Result<()> {
+        match self.decoder.reset(&mut self.source) {
+            Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame { length, .. })) => {
+                io::copy(&mut (&mut self.source).take(length.into()), &mut io::sink()).map(drop)
+            }
+            begun => begun.map_err(io::Error::other),
+        }
+    }
+}
+
+impl<R: Read> Read for Frames<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.decoder.can_collect() == 0 {
+            if !self.decoder.is_finished() {
+                let one = BlockDecodingStrategy::UptoBlocks(1);
+                self.decoder.decode_blocks(&mut self.source, one).map_err(io::Error::other)?;
+            } else if self.source.fill_buf()?.is_empty() {
+                return Ok(0);
+            } else {
+                self.next_frame()?;
+            }
+        }
+        self.decoder.read(buffer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ruzstd::encoding::{CompressionLevel, compress_to_vec};
+
+    #[test]
+    fn frames() {
+        let check = |parts: &[&[u8]], expect: Option<&str>| {
+            assert_eq!(io::read_to_string(Frames::new(&parts.concat()[..])).ok().as_deref(), expect);
+        };
+        let [one, two] = ["one", "two"].map(|text| compress_to_vec(text.as_bytes(), CompressionLevel::Fastest));
+        let skipped = [0x50, 0x2a, 0x4d, 0x18, 2, 0, 0, 0, b'n', b'o'];
+        check(&[&one], Some("one"));
+        check(&[&one, &skipped, &two, &skipped], Some("onetwo"));
+        check(&[&one, &two[..8]], None);
+        check(&[&one, b"junk"], None);
+    }
+}

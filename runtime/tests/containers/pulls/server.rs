@@ -1,0 +1,162 @@
+//! A registry on 127.0.0.1 that answers as a test says, byte for byte, and images for it to give.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use serde_json::json;
+use skiff_runtime::image::{Digest, architecture};
+
+/// The head of a request, line by line.
+#[derive(Clone)]
+pub struct Request(Vec<String>);
+
+impl Request {
+    pub fn path(&self) -> &str {
+        self.0[0].split(' ').nth(1).unwrap_or_default()
+    }
+
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.0.iter().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+    }
+
+    pub fn is_for(&self, blob: &[u8]) -> bool {
+        self.path().ends_with(Digest::of(blob).as_str())
+    }
+
+    /// The first byte that it asks for.
+    pub fn first(&self) -> usize {
+        self.header("range").map_or(0, |range| range["bytes=".len()..].trim_end_matches('-').parse().unwrap())
+    }
+}
+
+/// What a registry sends.
+pub type Answer = Box<dyn Read>;
+
+/// `head`: a status, and perhaps lines below it.
+pub fn raw(head: &str, body: &[u8]) -> Answer {
+    Box::new(io::Cursor::new([format!("HTTP/1.1 {head}\r\nConnection: close\r\n\r\n").as_bytes(), body].concat()))
+}
+
+/// The same with the true length.
+pub fn answer(head: &str, body: &[u8]) -> Answer {
+    raw(&format!("{head}\r\nContent-Length: {}", body.len()), body)
+}
+
+/// Listens for as long as it is there.
+pub struct Server {
+    pub host: String,
+    heard: Arc<Mutex<Vec<Request>>>,
+    ended: Arc<AtomicBool>,
+}
+
+impl Server {
+    pub fn plain(say: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Server {
+        Server::start(None, say)
+    }
+
+    pub fn start(tls: Option<Arc<ServerConfig>>, say: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Server {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let host = listener.local_addr().unwrap().to_string();
+        let server = Server { host, heard: Arc::default(), ended: Arc::default() };
+        let (heard, ended) = (server.heard.clone(), server.ended.clone());
+        let say = Arc::new(move |request: &Request| {
+            heard.lock().unwrap().push(request.clone());
+            say(request)
+        });
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten().take_while(|_| !ended.load(Ordering::SeqCst)) {
+                let (tls, say) = (tls.clone(), say.clone());
+                std::thread::spawn(move || match tls {
+                    Some(tls) => serve(StreamOwned::new(ServerConnection::new(tls).unwrap(), stream), &*say),
+                    None => serve(stream, &*say),
+                });
+            }
+        });
+        server
+    }
+
+    /// The name of its image.
+    pub fn name(&self) -> String {
+        format!("{}/web:1", self.host)
+    }
+
+    pub fn heard(&self) -> Vec<Request> {
+        self.heard.lock().unwrap().clone()
+    }
+
+    pub fn heard_a_password(&self) -> bool {
+        self.heard().iter().any(|request| request.header("authorization").is_some())
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.ended.store(true, Ordering::SeqCst);
+        let _ = TcpStream::connect(&self.host);
+    }
+}
+
+fn serve(mut stream: impl Read + Write, say: &dyn Fn(&Request) -> Answer) -> io::Result<()> {
+    let mut reader = BufReader::new(&mut stream);
+    let mut said = match reader.fill_buf()?.first() {
+        Some(b'G') => {
+            say(&Request(reader.lines().map_while(|line| line.ok().filter(|line| !line.is_empty())).collect()))
+        }
+        _ => answer("400 Bad Request", b""),
+    };
+    io::copy(&mut said, &mut stream)?;
+    stream.flush()
+}
+
+/// A tar with one file.
+pub fn layer(name: &str, bytes: usize) -> Vec<u8> {
+    let mut header = tar::Header::new_gnu();
+    header.set_size(bytes as u64);
+    header.set_mode(0o644);
+    let mut tar = tar::Builder::new(Vec::new());
+    let content = b"no two places alike".repeat(bytes / 19 + 1);
+    tar.append_data(&mut header, name, &content[..bytes]).unwrap();
+    tar.into_inner().unwrap()
+}
+
+/// An image with the tag `1`: everything by the last part of its path.
+#[derive(Clone)]
+pub struct Image(BTreeMap<String, Vec<u8>>);
+
+impl Image {
+    pub fn small() -> Image {
+        Image::of(&[layer("small", 10)])
+    }
+
+    pub fn of(layers: &[Vec<u8>]) -> Image {
+        let ids: Vec<_> = layers.iter().map(|layer| Digest::of(layer)).collect();
+        let config = json!({"architecture": architecture(), "os": "linux", "rootfs": {"diff_ids": ids}});
+        let config = config.to_string().into_bytes();
+        let named = |blob: &Vec<u8>| json!({"digest": Digest::of(blob), "size": blob.len()});
+        let manifest = json!({"config": named(&config), "layers": layers.iter().map(named).collect::<Vec<_>>()});
+        let blobs = layers.iter().chain([&config]).map(|blob| (Digest::of(blob).to_string(), blob.clone()));
+        Image(blobs.chain([("1".into(), manifest.to_string().into_bytes()), (String::new(), Vec::new())]).collect())
+    }
+
+    /// As an honest registry does.
+    pub fn answer(&self, request: &Request) -> Answer {
+        match self.0.get(request.path().rsplit('/').next().unwrap_or_default()) {
+            Some(body) => answer("200 OK", body),
+            None => answer("404 Not Found", br#"{"errors":[{"code":"MANIFEST_UNKNOWN"}]}"#),
+        }
+    }
+
+    pub fn serve(self) -> Server {
+        Server::plain(move |request| self.answer(request))
+    }
+}
+
+/// The answer to who is not `user` with the password `right`.
+pub fn challenge(request: &Request) -> Option<Answer> {
+    let is_known = request.header("authorization") == Some("Basic dXNlcjpyaWdodA==");
+    (!is_known).then(|| answer("401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"test\"", b""))
+}
