@@ -400,6 +400,10 @@ impl Actor {
                 self.note_pull_back_off(&name).await;
                 return true;
             }
+            Action::StartOver => {
+                self.start_over(now);
+                return true;
+            }
             Action::End(end) => {
                 if !end.reason.is_empty() {
                     self.event(None, end.failed, &end.reason, end.message.clone()).await;

@@ -8,9 +8,9 @@ use super::{Actor, CONFIG_RETRY_MS, Event, SETUP_FIRST_MS, SETUP_LONGEST_MS};
 use crate::context::now_ms;
 use crate::life::backoff::Backoff;
 use crate::life::observed::{End, Exit, Sandbox, Stage, Volumes, container_id};
-use crate::life::plan::{Action, EVICTED, is_sidecar, restarts};
+use crate::life::plan::{Action, EVICTED};
+use crate::life::restart::{restarts, start_over};
 use crate::probes::probe::{Kind, News};
-use crate::spec::ephemeral;
 use crate::spec::translate::identity;
 use crate::steps::start::{StartError, Started};
 use crate::streams::logs::last_words;
@@ -91,9 +91,7 @@ impl Actor {
         seen.stage = Stage::Exited(exit);
         (seen.started, seen.ready) = (false, false);
         let waits = seen.backoff.wait_ms > 0;
-        let container = self.container(name);
-        let again = self.pod().spec.as_ref().is_some_and(|spec| restarts(spec, code))
-            || container.as_ref().is_some_and(is_sidecar);
+        let again = self.pod().spec.as_ref().is_some_and(|spec| restarts(spec, name, code));
         if waits && again && self.pod().metadata.deletion_timestamp.is_none() && self.observed.end.is_none() {
             let id = identity(self.pod());
             let message =
@@ -159,18 +157,12 @@ impl Actor {
             self.share.give_back();
             return;
         }
-        let spec = self.pod().spec.clone().unwrap_or_default();
-        let init: Vec<&str> = spec.init_containers.iter().flatten().map(|container| container.name.as_str()).collect();
-        for (name, seen) in &mut self.observed.containers {
-            if let Stage::Exited(exit) = &seen.stage
-                && ephemeral::find(&spec, name).is_none()
-                && (init.contains(&name.as_str()) || restarts(&spec, exit.code))
-            {
-                seen.last = Some(exit.clone());
-                seen.attempt += 1;
-                seen.restarts += 1;
-                seen.stage = Stage::default();
-            }
+        self.start_over(now_ms());
+    }
+
+    pub(super) fn start_over(&mut self, now: u64) {
+        if let Some(spec) = &self.current.pod.spec {
+            start_over(spec, &mut self.observed, now);
         }
     }
 

@@ -5,8 +5,8 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use super::Actor;
 use crate::desired::Report;
 use crate::life::observed::{Sandbox, Stage, container_id};
-use crate::life::plan::restarts;
 use crate::life::record::Record;
+use crate::life::restart::restarts;
 use crate::life::status::status;
 use crate::spec::ephemeral;
 use crate::spec::translate::identity;
@@ -48,7 +48,7 @@ impl Actor {
         let spec = self.pod().spec.clone().unwrap_or_default();
         let lasting = spec.containers.iter().chain(spec.init_containers.iter().flatten()).cloned();
         let once = spec.ephemeral_containers.iter().flatten().map(ephemeral::container);
-        let show = |container: &Container, restarts: &dyn Fn(i32) -> bool| {
+        let show = |container: &Container| {
             let seen = self.observed.containers.get(&container.name).cloned().unwrap_or_default();
             let started_ms = match &seen.stage {
                 Stage::Running { started_ms, .. } => Some(*started_ms),
@@ -58,7 +58,8 @@ impl Actor {
             let began = running || matches!(seen.stage, Stage::Exited(_));
             let newest = if began { Some(seen.attempt) } else { seen.attempt.checked_sub(1) };
             let log = |attempt: Option<u32>| attempt.map(|attempt| self.paths.log(&container.name, attempt));
-            let again = seen.exit().is_none_or(|exit| restarts(exit.code)) && self.observed.end.is_none();
+            let again = seen.exit().is_none_or(|exit| restarts(&spec, &container.name, exit.code))
+                && self.observed.end.is_none();
             VisibleContainer {
                 running: running.then(|| container_id(&container.name, seen.attempt)),
                 started_ms,
@@ -68,9 +69,6 @@ impl Actor {
                 lives: running || (again && self.pod().metadata.deletion_timestamp.is_none()),
             }
         };
-        let lasting =
-            lasting.map(|container| (container.name.clone(), show(&container, &|code| restarts(&spec, code))));
-        let once = once.map(|container| (container.name.clone(), show(&container, &|_| false)));
         let visible = VisiblePod {
             object: self.pod().clone(),
             start_ms: self.observed.start_ms,
@@ -79,7 +77,7 @@ impl Actor {
             is_over: self.observed.end.is_some() || self.pod().metadata.deletion_timestamp.is_some(),
             is_torn_down: self.observed.sandbox == Sandbox::None,
             own_network: spec.host_network != Some(true),
-            containers: lasting.chain(once).collect(),
+            containers: lasting.chain(once).map(|container| (container.name.clone(), show(&container))).collect(),
         };
         self.directory.set(&self.key(), visible);
     }

@@ -7,4 +7,5 @@ pub mod observed;
 pub mod plan;
 pub mod record;
 pub mod resize;
+pub mod restart;
 pub mod status;

@@ -8,6 +8,7 @@
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
 use crate::life::observed::{ContainerObserved, End, Observed, Sandbox, Stage, Volumes};
+use crate::life::restart::{all_again_ms, is_sidecar, restarts};
 
 /// The pod as it is wanted.
 #[derive(Debug, Clone, Copy)]
@@ -53,6 +54,8 @@ pub enum Action {
         /// The container.
         name: String,
     },
+    /// All containers have ended, to run again in their order.
+    StartOver,
     /// The pod is over.
     End(End),
     /// Remove directories and logs: nothing is left to do for this pod, ever.
@@ -138,23 +141,21 @@ pub fn plan(wanted: PodState<'_>, observed: &Observed, now_ms: u64) -> Plan {
                 }
             }
             Volumes::Preparing => {}
-            Volumes::Ready => containers(&mut plan, spec, observed, now_ms),
+            Volumes::Ready => match all_again_ms(spec, observed) {
+                Some(at_ms) => restart_all(&mut plan, observed, at_ms, now_ms),
+                None => containers(&mut plan, spec, observed, now_ms),
+            },
         },
     }
     plan
 }
 
-/// A sidecar: an init container that goes on beside the others.
-pub fn is_sidecar(container: &Container) -> bool {
-    container.restart_policy.as_deref() == Some("Always")
-}
-
-/// Whether an ended instance of a main container is followed by another.
-pub fn restarts(spec: &PodSpec, code: i32) -> bool {
-    match spec.restart_policy.as_deref().unwrap_or("Always") {
-        "Never" => false,
-        "OnFailure" => code != 0,
-        _ => true,
+/// A rule has asked for it: what still runs is killed, without grace or hook, and then all begin again.
+fn restart_all(plan: &mut Plan, observed: &Observed, at_ms: u64, now_ms: u64) {
+    let active = observed.containers.iter().filter(|(_, seen)| seen.active());
+    plan.actions.extend(active.map(|(name, _)| Action::Kill { name: name.clone(), grace_seconds: 0 }));
+    if plan.actions.is_empty() && plan.due(at_ms, now_ms) {
+        plan.actions.push(Action::StartOver);
     }
 }
 
@@ -189,7 +190,7 @@ fn next_start(seen: &ContainerObserved, restarts: impl Fn(i32) -> bool) -> Optio
 fn containers(plan: &mut Plan, spec: &PodSpec, observed: &Observed, now_ms: u64) {
     let unseen = ContainerObserved::default();
     let seen = |container: &Container| observed.containers.get(&container.name).unwrap_or(&unseen);
-    let start = |plan: &mut Plan, name: &str, restarts: &dyn Fn(i32) -> bool| {
+    let start = |plan: &mut Plan, name: &str| {
         let state = observed.containers.get(name).unwrap_or(&unseen);
         if let Stage::Waiting { reason, since_ms, .. } = &state.stage
             && reason == "ErrImagePull"
@@ -197,7 +198,7 @@ fn containers(plan: &mut Plan, spec: &PodSpec, observed: &Observed, now_ms: u64)
         {
             plan.actions.push(Action::NotePullBackOff { name: name.to_owned() });
         }
-        if let Some(at_ms) = next_start(state, restarts)
+        if let Some(at_ms) = next_start(state, |code| restarts(spec, name, code))
             && plan.due(at_ms, now_ms)
         {
             plan.actions.push(Action::Start { name: name.to_owned() });
@@ -205,13 +206,13 @@ fn containers(plan: &mut Plan, spec: &PodSpec, observed: &Observed, now_ms: u64)
     };
     // Whoever looks into a pod wants to see also how it fails to begin.
     for container in spec.ephemeral_containers.iter().flatten() {
-        start(plan, &container.name, &|_| false);
+        start(plan, &container.name);
     }
     let began = main_began(spec, observed);
     for container in spec.init_containers.iter().flatten() {
         let state = seen(container);
         if is_sidecar(container) {
-            start(plan, &container.name, &|_| true);
+            start(plan, &container.name);
             if !began && !state.started {
                 return;
             }
@@ -222,14 +223,14 @@ fn containers(plan: &mut Plan, spec: &PodSpec, observed: &Observed, now_ms: u64)
         }
         match state.exit() {
             Some(exit) if exit.code == 0 => continue,
-            Some(exit) if !restarts(spec, 1) => {
+            Some(exit) if !restarts(spec, &container.name, exit.code) => {
                 let message = format!("init container {} ended with exit code {}", container.name, exit.code);
                 end(plan, observed, End { failed: true, reason: String::new(), message });
                 return;
             }
             _ => {}
         }
-        start(plan, &container.name, &|code| code != 0);
+        start(plan, &container.name);
         return;
     }
     for container in &spec.containers {
@@ -239,7 +240,7 @@ fn containers(plan: &mut Plan, spec: &PodSpec, observed: &Observed, now_ms: u64)
             let grace_seconds = spec.termination_grace_period_seconds.unwrap_or(30).max(0) as u64;
             plan.actions.push(Action::Replace { name: container.name.clone(), grace_seconds });
         }
-        start(plan, &container.name, &|code| restarts(spec, code));
+        start(plan, &container.name);
     }
     over(plan, spec, observed);
 }
@@ -248,7 +249,7 @@ fn containers(plan: &mut Plan, spec: &PodSpec, observed: &Observed, now_ms: u64)
 fn over(plan: &mut Plan, spec: &PodSpec, observed: &Observed) {
     let code = |container: &Container| {
         let seen = observed.containers.get(&container.name).filter(|seen| !seen.replaced)?;
-        seen.exit().map(|exit| exit.code).filter(|code| !restarts(spec, *code))
+        seen.exit().map(|exit| exit.code).filter(|code| !restarts(spec, &container.name, *code))
     };
     if let Some(codes) = spec.containers.iter().map(code).collect::<Option<Vec<i32>>>() {
         let failed = codes.iter().any(|code| *code != 0);
@@ -431,6 +432,25 @@ mod tests {
         observed.containers.get_mut("a").unwrap().replaced = true;
         let got = plan(PodState { pod: &pod, removed: false, lacks_volumes: false }, &observed, 100);
         assert_eq!(words(&got), "start a");
+    }
+
+    #[test]
+    fn a_rule_restarts_all() {
+        let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [7]}});
+        let containers = json!([{"name": "a", "restartPolicyRules": [rule]}, {"name": "b"}]);
+        let pod = pod(json!({"restartPolicy": "Never", "containers": containers}), false);
+        let check = |a: Stage, b: Stage, expect: &str| {
+            let observed = observed(&[("a", a, false), ("b", b, false)]);
+            assert_eq!(
+                words(&plan(PodState { pod: &pod, removed: false, lacks_volumes: false }, &observed, 100)),
+                expect
+            );
+        };
+        check(exited(1, 0), running(), "");
+        check(exited(7, 0), running(), "kill b 0");
+        check(exited(7, 0), exited(137, 0), "startover");
+        check(exited(7, 0), Stage::default(), "startover");
+        check(exited(1, 0), exited(7, 0), "end failed");
     }
 
     #[test]

@@ -11,7 +11,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
 use crate::life::observed::{ContainerObserved, Exit, Observed, Resize, Sandbox, Stage, container_id};
-use crate::life::plan::{initialized, is_sidecar, restarts};
+use crate::life::plan::initialized;
+use crate::life::restart::{all_again_ms, is_sidecar, restarts};
 use crate::spec::ephemeral;
 use crate::spec::fields::Situation;
 use crate::spec::resources::qos_class;
@@ -23,6 +24,9 @@ const OWN: [&str; 5] = ["PodReadyToStartContainers", "Initialized", "Ready", "Co
 
 /// Also ours, and there only while there is something to say.
 const RESIZE: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
+
+/// Ours as well, from the first time on that a rule restarts all containers.
+const RESTARTING: &str = "AllContainersRestarting";
 
 /// Tells those who count a pod's failures that it was not the pod's. Others than its node say it, too.
 const DISRUPTED: &str = "DisruptionTarget";
@@ -46,12 +50,11 @@ pub fn status(pod: &Pod, observed: &Observed, situation: &Situation, before: &Po
     let list = |containers: &[Container], init: bool| -> Vec<ContainerStatus> {
         let each = |container: &Container| {
             let seen = observed.containers.get(&container.name).unwrap_or(&unseen);
-            let again = |code: i32| match (init, is_sidecar(container)) {
-                (true, true) => true,
-                (true, false) => code != 0 && restarts(spec, 1),
-                (false, _) => restarts(spec, code),
-            } && observed.end.is_none()
-                && pod.metadata.deletion_timestamp.is_none();
+            let again = |code: i32| {
+                restarts(spec, &container.name, code)
+                    && observed.end.is_none()
+                    && pod.metadata.deletion_timestamp.is_none()
+            };
             let status = container_status(&id, container, seen, &again, has_init, init);
             let given = observed.given.get(&container.name).filter(|_| status.allocated_resources.is_some());
             ContainerStatus {
@@ -84,6 +87,7 @@ pub fn status(pod: &Pod, observed: &Observed, situation: &Situation, before: &Po
     let conditions = Conditions { pod, before, now_ms, over, phase };
     let mut all = conditions.all(spec, ready_to_start, init_done, &init_containers, &containers);
     all.extend(conditions.resize(&observed.resize));
+    all.extend(conditions.restarting(all_again_ms(spec, observed).is_some()));
     conditions.disrupted(observed.disruption.as_deref(), &mut all);
     status.conditions = Some(all);
     // A pod that was over before anything began has no containers to tell of: its own reason is what tools show.
@@ -316,7 +320,7 @@ impl Conditions<'_> {
     /// Conditions that somebody else writes.
     fn others(&self) -> impl Iterator<Item = &PodCondition> {
         let written = self.pod.status.as_ref().and_then(|status| status.conditions.as_ref());
-        let ours = |kind: &str| OWN.contains(&kind) || RESIZE.contains(&kind);
+        let ours = |kind: &str| OWN.contains(&kind) || RESIZE.contains(&kind) || kind == RESTARTING;
         written.into_iter().flatten().filter(move |condition| !ours(&condition.type_))
     }
 
@@ -328,6 +332,15 @@ impl Conditions<'_> {
             .as_ref()
             .map(|error| self.says(RESIZE[1], "True", if error.is_empty() { "" } else { "Error" }, error.clone()));
         waits.into_iter().chain(goes_on).collect()
+    }
+
+    /// True from the exit that asks for it until the containers begin again.
+    fn restarting(&self, asked: bool) -> Option<PodCondition> {
+        if asked && !self.over && self.pod.metadata.deletion_timestamp.is_none() {
+            return Some(self.says(RESTARTING, "True", "RestartAllContainersStarted", String::new()));
+        }
+        let said = self.before.conditions.iter().flatten().any(|condition| condition.type_ == RESTARTING);
+        said.then(|| self.says(RESTARTING, "False", "", String::new()))
     }
 
     /// Takes the place of what was said of the same before.

@@ -311,3 +311,19 @@ pub fn maybe_echo() {
 pub fn equal<T: PartialEq + std::fmt::Debug>(got: T, expect: T) -> Result<(), Failed> {
     if got == expect { Ok(()) } else { Err(format!("got {got:?}, expected {expect:?}").into()) }
 }
+
+/// A container that runs a script with the volume `v` at `/v`, and `more` of its fields.
+pub fn script(name: &str, script: &str, more: Value) -> Value {
+    let mut container = json!({"name": name, "image": IMAGE, "command": ["sh", "-c", script],
+        "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    merge(&mut container, more);
+    container
+}
+
+/// A pod whose containers run once and share the empty volume `v`, unless `more` of its spec says otherwise.
+pub fn once(containers: &[Value], more: Value) -> Value {
+    let mut spec = json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 0, "containers": containers,
+        "volumes": [{"name": "v", "emptyDir": {}}]});
+    merge(&mut spec, more);
+    json!({ "spec": spec })
+}

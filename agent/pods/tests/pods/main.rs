@@ -6,6 +6,7 @@ mod idle;
 mod kept;
 mod life;
 mod refused;
+mod restarts;
 mod streams;
 
 use fixture::Test;
@@ -16,7 +17,8 @@ fn main() {
     fixture::maybe_echo();
     let arguments = Arguments::from_args();
     let missing = !nix::unistd::Uid::effective().is_root() && std::env::var_os("CI").is_none();
-    let tables: [&[Test]; 6] = [life::TESTS, changes::TESTS, kept::TESTS, idle::TESTS, refused::TESTS, streams::TESTS];
+    let tables: [&[Test]; _] =
+        [life::TESTS, changes::TESTS, kept::TESTS, idle::TESTS, refused::TESTS, restarts::TESTS, streams::TESTS];
     let trials =
         tables.into_iter().flatten().map(|(name, test)| Trial::test(*name, test).with_ignored_flag(missing)).collect();
     if missing {

@@ -1,6 +1,6 @@
 //! Containers: the three lists of a pod, and what all three have in common.
 
-use super::{Context, env, probes, resources, security};
+use super::{Context, env, probes, resources, restart, security};
 use crate::meta::names;
 use crate::validate::check::{
     Errors, Path, flag, int, invalid_all, list, local_descending_path, one_of_if_set, required, required_one_of, some,
@@ -22,7 +22,7 @@ pub(crate) fn containers(errs: &mut Errors, context: &Context, path: &Path) {
         unique_name(errs, container, &mut seen, &at);
         probes::lifecycle(errs, container, context, &at);
         probes::all(errs, container, context, &at);
-        restart_policy(errs, container, &at);
+        restart::policy(errs, container, &at);
     }
     host_port_conflicts(errs, all, path);
 }
@@ -33,15 +33,6 @@ fn unique_name<'a>(errs: &mut Errors, container: &'a Value, seen: &mut Vec<&'a s
         errs.push(FieldError::duplicate(at.child("name"), name));
     } else {
         seen.push(name);
-    }
-}
-
-fn restart_policy(errs: &mut Errors, container: &Value, at: &Path) {
-    one_of_if_set(errs, container, "restartPolicy", at, &["Always", "Never", "OnFailure"]);
-    let rules = list(container, "restartPolicyRules");
-    if !rules.is_empty() && some(container, "restartPolicy").is_none() {
-        let detail = "must specify restartPolicy when restart rules are used";
-        errs.push(FieldError::required(at.child("restartPolicy"), detail));
     }
 }
 
@@ -74,7 +65,7 @@ pub(crate) fn init_containers(errs: &mut Errors, context: &Context, spec_path: &
                 }
             }
         }
-        restart_policy(errs, container, &at);
+        restart::policy(errs, container, &at);
         // Init containers run one after the other, so only conflicts inside one count.
         host_port_conflicts(errs, std::slice::from_ref(container), &path);
     }

@@ -5,6 +5,7 @@ mod env;
 mod parts;
 mod probes;
 pub(crate) mod resources;
+mod restart;
 mod scheduling;
 mod security;
 mod update;

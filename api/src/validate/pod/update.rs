@@ -190,9 +190,9 @@ fn transitions(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
             let own = meta::list_at(old, &["spec", specs]).iter().find(|c| text(c, "name") == name);
             let own_policy = own.map(|c| text(c, "restartPolicy")).filter(|p| !p.is_empty());
             let policy = own_policy.unwrap_or(policy);
-            let failed = int(ended, "exitCode").unwrap_or(0) != 0;
-            let may_restart = policy == "Always" || (failed && policy == "OnFailure");
-            if may_restart {
+            let code = int(ended, "exitCode").unwrap_or(0);
+            let may_restart = policy == "Always" || (code != 0 && policy == "OnFailure");
+            if may_restart || super::restart::by_rule(old, name, code) {
                 continue;
             }
             let now = meta::list_at(new, &["status", statuses]).iter().find(|s| text(s, "name") == name);

@@ -1,0 +1,56 @@
+//! Containers that say themselves what follows their end.
+
+use libtest_mimic::Failed;
+use serde_json::{Value, json};
+
+use super::fixture::{Node, Test, equal, once, script, with};
+
+pub const TESTS: &[Test] =
+    &[("restarts::own_policies_and_rules", own_policies_and_rules), ("restarts::all_in_place", all_in_place)];
+
+fn on_seven(action: &str) -> Value {
+    json!({"restartPolicy": "Never", "restartPolicyRules": [{"action": action, "exitCodes": {"operator": "In", "values": [7]}}]})
+}
+
+fn counts(node: &Node, name: &str) -> Vec<i32> {
+    let status = node.status(name);
+    let all = [status.init_container_statuses, status.container_statuses].into_iter().flatten().flatten();
+    all.map(|status| status.restart_count).collect()
+}
+
+fn own_policies_and_rules() -> Result<(), Failed> {
+    with(async |node| {
+        let containers = [
+            script("never", "exit 7", json!({"restartPolicy": "Never"})),
+            script("failure", "[ -e /v/f ] && exit 0; touch /v/f; exit 1", json!({"restartPolicy": "OnFailure"})),
+            script("rule", "[ -e /v/r ] && exit 1; touch /v/r; exit 7", on_seven("Restart")),
+        ];
+        node.apply("main", once(&containers, json!({"restartPolicy": "Always"})));
+        node.apply(
+            "init",
+            once(&containers[..1], json!({"restartPolicy": "Always", "initContainers": containers[1..]})),
+        );
+        node.until_phase("main", "Failed").await?;
+        node.until_phase("init", "Failed").await?;
+        equal((counts(node, "main"), counts(node, "init")), (vec![0, 1, 1], vec![1, 1, 0]))
+    })
+}
+
+fn all_in_place() -> Result<(), Failed> {
+    with(async |node| {
+        let asks = "[ -e /v/again ] && exit 0; until [ -e /v/runs ]; do sleep 0.01; done; touch /v/again; exit 7";
+        let containers = [
+            script("asks", asks, on_seven("RestartAllContainers")),
+            script("other", "[ -e /v/again ] && exec cat /dev/shm/rounds; touch /v/runs; sleep 1000", json!({})),
+        ];
+        // Shared memory would not outlive the sandbox.
+        let init = script("init", "echo round >> /dev/shm/rounds", json!({}));
+        node.apply("all", once(&containers, json!({"initContainers": [init], "terminationGracePeriodSeconds": 1000})));
+        node.until_phase("all", "Succeeded").await?;
+        equal(counts(node, "all"), vec![1, 1, 1])?;
+        let mut conditions = node.status("all").conditions.into_iter().flatten();
+        let said = conditions.find(|condition| condition.type_ == "AllContainersRestarting");
+        equal(said.map(|condition| condition.status).as_deref(), Some("False"))?;
+        node.until_log("all", "other", "round\nround\n").await
+    })
+}

@@ -1,0 +1,88 @@
+//! A container's own restart policy and rules: their form, and which restarts a status may tell of because of them. Rules: Kubernetes API reference, "Pod".
+
+use crate::meta;
+use crate::validate::check::{Errors, Path, list, one_of, one_of_if_set, some, text};
+use crate::validate::error::FieldError;
+use serde_json::Value;
+
+const RULES_MAX: usize = 20;
+const CODES_MAX: usize = 255;
+const RESTART_ALL: &str = "RestartAllContainers";
+
+pub(crate) fn policy(errs: &mut Errors, container: &Value, at: &Path) {
+    one_of_if_set(errs, container, "restartPolicy", at, &["Always", "Never", "OnFailure"]);
+    let rules = list(container, "restartPolicyRules");
+    if !rules.is_empty() && some(container, "restartPolicy").is_none() {
+        let detail = "must specify restartPolicy when restart rules are used";
+        errs.push(FieldError::required(at.child("restartPolicy"), detail));
+    }
+    if rules.len() > RULES_MAX {
+        errs.push(FieldError::too_many(at.child("restartPolicyRules"), rules.len(), RULES_MAX));
+    }
+    for (i, rule) in rules.iter().enumerate() {
+        let at = at.child("restartPolicyRules").index(i);
+        one_of(errs, rule, "action", &at, &["Restart", RESTART_ALL]);
+        let at = at.child("exitCodes");
+        let Some(codes) = some(rule, "exitCodes") else {
+            errs.push(FieldError::required(at, "must be specified"));
+            continue;
+        };
+        one_of(errs, codes, "operator", &at, &["In", "NotIn"]);
+        let count = list(codes, "values").len();
+        if count > CODES_MAX {
+            errs.push(FieldError::too_many(at.child("values"), count, CODES_MAX));
+        }
+    }
+}
+
+/// Whether a rule may start a container again that ended with this code. The exit that restarts all need never show in a status, so that rule always may.
+pub(crate) fn by_rule(pod: &Value, name: &str, code: i64) -> bool {
+    let fits = |codes: &Value| {
+        let listed = list(codes, "values").iter().any(|value| *value == code);
+        text(codes, "operator") == if listed { "In" } else { "NotIn" }
+    };
+    let mut containers =
+        ["containers", "initContainers"].into_iter().flat_map(|key| meta::list_at(pod, &["spec", key]));
+    containers.any(|container| {
+        let own = text(container, "name") == name;
+        let mut rules = list(container, "restartPolicyRules").iter();
+        rules.any(|rule| text(rule, "action") == RESTART_ALL || (own && some(rule, "exitCodes").is_some_and(fits)))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn rule(action: &str, operator: &str) -> Value {
+        json!({"action": action, "exitCodes": {"operator": operator, "values": [7]}})
+    }
+
+    #[test]
+    fn the_form_of_rules() {
+        let check = |rules: &[Value], expect: &[&str]| {
+            let mut errs = Errors::new();
+            policy(&mut errs, &json!({"restartPolicy": "Never", "restartPolicyRules": rules}), &Path::new("c"));
+            assert_eq!(errs.iter().map(|error| error.field.as_str()).collect::<Vec<_>>(), expect);
+        };
+        check(&[rule("Restart", "In"), rule(RESTART_ALL, "NotIn")], &[]);
+        check(&[rule("Stop", "In")], &["c.restartPolicyRules[0].action"]);
+        check(&[rule("Restart", "")], &["c.restartPolicyRules[0].exitCodes.operator"]);
+        check(&[json!({"action": "Restart"})], &["c.restartPolicyRules[0].exitCodes"]);
+        check(&vec![rule("Restart", "In"); 21], &["c.restartPolicyRules"]);
+    }
+
+    #[test]
+    fn who_may_come_back() {
+        let check = |rule: Value, name: &str, code: i64, expect: bool| {
+            let pod = json!({"spec": {"containers": [{"name": "a", "restartPolicyRules": [rule]}, {"name": "b"}]}});
+            assert_eq!(by_rule(&pod, name, code), expect, "{pod} {name} {code}");
+        };
+        check(rule("Restart", "In"), "a", 7, true);
+        check(rule("Restart", "In"), "a", 1, false);
+        check(rule("Restart", "NotIn"), "a", 1, true);
+        check(rule("Restart", "In"), "b", 7, false);
+        check(rule(RESTART_ALL, "In"), "b", 0, true);
+    }
+}
