@@ -18,7 +18,7 @@ use crate::error::{Context, Result, on};
 use crate::spec::{Resources, Stats};
 
 /// Version 1 controllers that we use.
-const V1_CONTROLLERS: [&str; 5] = ["cpu", "cpuacct", "memory", "pids", "freezer"];
+const V1_CONTROLLERS: [&str; 6] = ["cpu", "cpuacct", "memory", "pids", "freezer", "devices"];
 /// Version 2 controllers that children need.
 const V2_CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 /// Where the processes of a version 2 group go when it gets children.
@@ -283,7 +283,7 @@ impl Cgroup {
         stats
     }
 
-    fn find(&self, controller: &str) -> Option<&PathBuf> {
+    pub(crate) fn find(&self, controller: &str) -> Option<&PathBuf> {
         self.dirs.iter().find(|(name, _)| self.unified || name == controller).map(|(_, dir)| dir)
     }
 }

@@ -31,6 +31,9 @@ pub struct PodSpec {
     /// Memory file systems mounted in the helper's own mount namespace, for volumes that must not touch a disk.
     /// They vanish with the pod. Containers refer to them by `path` as the source of a [`Mount`].
     pub tmpfs: Vec<Tmpfs>,
+    /// Directories (made when absent) in which the pod's containers pass mounts to each other ([`Mount::bidirectional`]). Those mounts never reach the host,
+    /// and vanish with the pod.
+    pub shared: Vec<PathBuf>,
     /// Size of the pod's `/dev/shm`; 0 means 64 MiB.
     pub shm_bytes: u64,
     /// Limits of the whole pod.
@@ -119,12 +122,14 @@ pub struct Mount {
     /// Mounts that the host makes later below `source` show up in the container.
     pub host_to_container: bool,
     /// That, and mounts that the container makes show up on the host (and in other containers that have
-    /// `host_to_container`). The source's mount must be shared (mount_namespaces(7)).
+    /// `host_to_container`). The source's mount must be shared (mount_namespaces(7)), unless it is among [`PodSpec::shared`].
     pub bidirectional: bool,
     /// Run no programs from it.
     pub no_exec: bool,
     /// Permit device files to be opened (off: they are inert).
     pub devices: bool,
+    /// ... only those for the devices that every container has, where the kernel can tell them from others.
+    pub default_devices: bool,
 }
 
 /// Limits; 0 means none.

@@ -9,6 +9,7 @@ use super::attached::Attached;
 use super::channel::{channel, fork_into};
 use super::init::{self, Stdio};
 use super::logs::{LINE_BYTES_MAX, Log, Stream};
+use super::sandbox::Sandbox;
 use crate::spec::{ContainerState, Phase, PodSpec};
 use crate::sys;
 use crate::wire::StartRequest;
@@ -45,14 +46,13 @@ impl Output {
 }
 
 impl Container {
-    /// Clones the container's first process. `init_of` is the pod's shared PID namespace, if it has one; `host` the
-    /// host's mount namespace.
+    /// Clones the container's first process. `init_of` is the pod's shared PID namespace, if it has one.
     pub fn start(
         request: StartRequest,
         pod: &PodSpec,
         pod_dir: &Path,
         init_of: Option<i32>,
-        host: &OwnedFd,
+        sandbox: &Sandbox,
     ) -> io::Result<Container> {
         let spec = &request.spec;
         let log = spec.log.as_ref().map(Log::open).transpose()?;
@@ -81,7 +81,7 @@ impl Container {
         let flags = libc::CLONE_NEWNS | if own_pids { libc::CLONE_NEWPID } else { 0 };
         let pid = fork_into(init_of, flags)?;
         if pid == 0 {
-            let Err(error) = init::container(&request, pod, pod_dir, host, stdio, &theirs);
+            let Err(error) = init::container(&request, pod, pod_dir, sandbox, stdio, &theirs);
             init::fail(&theirs, &error);
         }
         sys::set_nonblocking(ours.as_raw_fd())?;

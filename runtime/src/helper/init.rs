@@ -17,7 +17,8 @@ use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, SigmaskHow, Signa
 use nix::sys::stat::Mode;
 
 use super::identity;
-use super::{mounts, seccomp};
+use super::sandbox::Sandbox;
+use super::{devices, mounts, seccomp};
 use crate::spec::{ContainerSpec, ExecSpec, PodSpec, Rlimit, Security};
 use crate::sys;
 use crate::wire::{self, StartRequest};
@@ -28,24 +29,27 @@ const UMASK: libc::mode_t = 0o022;
 /// A process's own ends of its three pipes; none when it gets a terminal.
 pub type Stdio = Option<[OwnedFd; 3]>;
 
-/// Becomes the first process of a container. `host`: the host's mount namespace.
+/// Becomes the first process of a container.
 pub fn container(
     request: &StartRequest,
     pod: &PodSpec,
     pod_dir: &Path,
-    host: &OwnedFd,
+    sandbox: &Sandbox,
     stdio: Stdio,
     channel: &OwnedFd,
 ) -> Result<Infallible, String> {
     let spec = &request.spec;
     nix::sys::stat::umask(Mode::from_bits_truncate(UMASK));
     nix::unistd::setsid().map_err(|error| format!("start a session: {error}"))?;
+    let any_device = spec.security.privileged || spec.mounts.iter().any(|mount| mount.devices);
+    let filtered =
+        !any_device && devices::confine(&request.cgroup).map_err(|error| format!("limit its devices: {error}"))?;
     request.cgroup.enter().map_err(|error| error.to_string())?;
     unshare(CloneFlags::CLONE_NEWCGROUP).map_err(|error| format!("make a control group namespace: {error}"))?;
     // Lowering it below the host's own takes a capability that a nested host may lack; that only changes who is killed first.
     let _ = fs::write("/proc/self/oom_score_adj", spec.oom_score_adj.to_string());
     spec.rlimits.iter().try_for_each(set_rlimit)?;
-    mounts::enter_root(request, pod, pod_dir, host)?;
+    mounts::enter_root(request, pod, pod_dir, sandbox, filtered)?;
     let joined = ExecSpec { args: spec.args.clone(), cwd: spec.cwd.clone(), tty: spec.tty, ..ExecSpec::default() };
     become_program(spec, &joined, &pod.hostname, stdio, channel)
 }

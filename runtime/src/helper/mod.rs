@@ -7,11 +7,13 @@
 mod attached;
 mod channel;
 mod container;
+mod devices;
 mod exec;
 mod identity;
 mod init;
 mod logs;
 mod mounts;
+mod sandbox;
 mod seccomp;
 mod server;
 mod warden;
@@ -161,7 +163,18 @@ fn prepare(dir: &Path) -> Result<server::Server> {
     for volume in &spec.tmpfs {
         tmpfs(&volume.path, volume.size_bytes, volume.mode)?;
     }
-    server::Server::new(dir, config, host_mounts)
+    spec.shared.iter().try_for_each(|dir| share(dir))?;
+    let pod_mounts = fs::File::open("/proc/self/ns/mnt").context(|| "open the pod's mount namespace".into())?.into();
+    server::Server::new(dir, config, sandbox::Sandbox { host_mounts, pod_mounts })
+}
+
+/// Makes a directory a mount that passes on what is mounted below it. The host hears nothing of it: the helper's mounts are its slaves.
+fn share(dir: &Path) -> Result<()> {
+    fs::create_dir_all(dir).context(on("make", dir))?;
+    let none: Option<&str> = None;
+    mount(Some(dir), dir, none, MsFlags::MS_BIND, none)
+        .and_then(|()| mount(none, dir, none, MsFlags::MS_SHARED, none))
+        .context(on("share the mounts below", dir))
 }
 
 fn tmpfs(dir: &Path, size_bytes: u64, mode: u32) -> Result<()> {

@@ -2,8 +2,8 @@
 //!
 //! Everything that is mounted here vanishes with the namespace, so nothing can leak on the host. Paths inside the root
 //! are resolved without leaving it, because an image may contain any symbolic link, and once only: what is mounted gets all
-//! its attributes before it is attached, to a descriptor, so that no rename in between leads elsewhere. Device files are inert everywhere
-//! but in `/dev`, whose few nodes are the host's, bound one by one: that holds on every cgroup version, without a device filter.
+//! its attributes before it is attached, to a descriptor, so that no rename in between leads elsewhere. The few nodes of `/dev` are the host's, bound
+//! one by one. Other device files are inert, but for those among the container's own files where a device filter is in force.
 
 use std::fs;
 use std::io;
@@ -14,6 +14,7 @@ use nix::fcntl::OFlag;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns};
 
+use super::sandbox::Sandbox;
 use crate::cgroup::Cgroup;
 use crate::overlay::{Overlay, make_own};
 use crate::spec::{Mount, PodSpec};
@@ -46,20 +47,35 @@ const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys",
 
 /// Makes everything and changes into it. The caller is alone in a fresh mount namespace.
 ///
-/// `host`: the host's mount namespace, for volumes whose mounts show up there.
-pub fn enter_root(request: &StartRequest, pod: &PodSpec, pod_dir: &Path, host: &OwnedFd) -> Result<(), String> {
+/// `filtered`: the kernel lets it open the default devices only.
+pub fn enter_root(
+    request: &StartRequest,
+    pod: &PodSpec,
+    pod_dir: &Path,
+    sandbox: &Sandbox,
+    filtered: bool,
+) -> Result<(), String> {
+    // As peers of the helper's, these would take the pod's mounts along when the old root is left.
+    for dir in &pod.shared {
+        open(dir)
+            .and_then(|mount| sys::mount_setattr(&mount, 0, libc::MS_SLAVE, true))
+            .map_err(|error| format!("detach {}: {error}", dir.display()))?;
+    }
+    let security = &request.spec.security;
+    let nodev = if filtered || security.privileged { MsFlags::empty() } else { MsFlags::MS_NODEV };
     let dir = Path::new(&request.dir);
     let root_path = dir.join("root");
-    overlay(request, &root_path)?;
+    overlay(request, &root_path, nodev)?;
     let root = Root::open(&root_path)?;
-    kernel(&root, request, pod, pod_dir)?;
-    let security = &request.spec.security;
+    kernel(&root, request, pod, pod_dir, nodev)?;
     // Before the volumes, in which a neighbour may be renaming things at this moment.
     if !security.privileged && !security.unmasked_proc {
         protect(&root)?;
     }
     for (number, volume) in request.spec.mounts.iter().enumerate() {
-        root.volume(&laid(request, number, volume)?, host)?;
+        let peers = if pod.shared.contains(&volume.source) { &sandbox.pod_mounts } else { &sandbox.host_mounts };
+        let devices = volume.devices || (volume.default_devices && nodev.is_empty());
+        root.volume(&Mount { devices, ..laid(request, number, volume)? }, peers)?;
     }
     nix::unistd::fchdir(&root.fd).map_err(|error| format!("enter the root file system: {error}"))?;
     nix::unistd::pivot_root(".", ".").map_err(|error| format!("pivot into the root file system: {error}"))?;
@@ -73,10 +89,9 @@ pub fn enter_root(request: &StartRequest, pod: &PodSpec, pod_dir: &Path, host: &
     Ok(())
 }
 
-fn overlay(request: &StartRequest, root: &Path) -> Result<(), String> {
+fn overlay(request: &StartRequest, root: &Path, flags: MsFlags) -> Result<(), String> {
     let own = Path::new(&request.dir);
     let plain = !request.spec.layers.is_empty();
-    let flags = if request.spec.security.privileged { MsFlags::empty() } else { MsFlags::MS_NODEV };
     lay(request, &request.layers, own, plain, root, flags).map_err(|error| {
         let hint = "the data directory must be on a file system that can carry an overlay's upper layer (ext4, xfs, btrfs, tmpfs)";
         format!("mount the image's {} layers: {error} ({hint})", request.layers.len())
@@ -109,14 +124,14 @@ fn laid(request: &StartRequest, number: usize, volume: &Mount) -> Result<Mount, 
     Ok(Mount { source, ..volume.clone() })
 }
 
-fn kernel(root: &Root, request: &StartRequest, pod: &PodSpec, pod_dir: &Path) -> Result<(), String> {
+fn kernel(root: &Root, request: &StartRequest, pod: &PodSpec, pod_dir: &Path, nodev: MsFlags) -> Result<(), String> {
     let privileged = request.spec.security.privileged;
     let quiet = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC | MsFlags::MS_NODEV;
     root.filesystem("proc", "/proc", quiet, "")?;
     if privileged {
         root.bind(Path::new("/dev"), "/dev", Make::Dir, 0)?;
     } else {
-        root.filesystem("tmpfs", "/dev", MsFlags::MS_NOSUID | MsFlags::MS_NODEV, "mode=755,size=65536k")?;
+        root.filesystem("tmpfs", "/dev", MsFlags::MS_NOSUID | nodev, "mode=755,size=65536k")?;
         for name in DEVICES {
             let path = format!("/dev/{name}");
             root.bind(Path::new(&path), &path, Make::File, 0)?;
@@ -230,9 +245,9 @@ impl Root {
         nix::unistd::symlinkat(target, &parent, name).map_err(|error| format!("link {}: {error}", path.display()))
     }
 
-    fn volume(&self, volume: &Mount, host: &OwnedFd) -> Result<(), String> {
+    fn volume(&self, volume: &Mount, peers: &OwnedFd) -> Result<(), String> {
         let fail = |error: io::Error| format!("the volume {} for {}: {error}", volume.source.display(), volume.target);
-        let (tree, make) = tree(volume, host).map_err(fail)?;
+        let (tree, make) = tree(volume, peers).map_err(fail)?;
         let target = self.target(&volume.target, make)?;
         // Files of the kernel are not for images or neighbours to replace: what masks and protects them goes by name.
         if sys::is_proc(&target).map_err(fail)? {
@@ -246,9 +261,9 @@ fn open(path: &Path) -> io::Result<OwnedFd> {
     Ok(nix::fcntl::open(path, OFlag::O_PATH | OFlag::O_CLOEXEC, nix::sys::stat::Mode::empty())?)
 }
 
-/// A volume as a tree that is not attached yet, with all its attributes, and what it goes on.
-fn tree(volume: &Mount, host: &OwnedFd) -> io::Result<(OwnedFd, Make)> {
-    let (tree, make) = if volume.bidirectional { in_namespace(host, || shared_copy(volume))? } else { copy(volume)? };
+/// A volume as a tree that is not attached yet, with all its attributes, and what it goes on. `peers`: the mount namespace to which it may pass mounts.
+fn tree(volume: &Mount, peers: &OwnedFd) -> io::Result<(OwnedFd, Make)> {
+    let (tree, make) = if volume.bidirectional { in_namespace(peers, || shared_copy(volume))? } else { copy(volume)? };
     let mut attributes = 0;
     if !volume.devices {
         attributes |= libc::MOUNT_ATTR_NODEV;

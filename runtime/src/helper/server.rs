@@ -16,6 +16,7 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use super::channel::{Packet, pause};
 use super::container::Container;
 use super::exec::Exec;
+use super::sandbox::Sandbox;
 use super::warden::Warden;
 use super::{HelperConfig, HelperRecord, RECORD_FILE};
 use crate::error::{Context, Result, on};
@@ -56,8 +57,7 @@ enum Token {
 pub struct Server {
     dir: PathBuf,
     config: HelperConfig,
-    /// The host's mount namespace.
-    host_mounts: OwnedFd,
+    sandbox: Sandbox,
     listener: UnixListener,
     signals: SignalFd,
     lease: OwnedFd,
@@ -75,7 +75,7 @@ pub struct Server {
 
 impl Server {
     /// Listens and leaves the record by which a restarted agent knows the helper.
-    pub fn new(dir: &Path, config: HelperConfig, host_mounts: OwnedFd) -> Result<Server> {
+    pub fn new(dir: &Path, config: HelperConfig, sandbox: Sandbox) -> Result<Server> {
         let mut set = SigSet::empty();
         for signal in [Signal::SIGCHLD, Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {
             set.add(signal);
@@ -102,7 +102,7 @@ impl Server {
         Ok(Server {
             dir: dir.to_owned(),
             config,
-            host_mounts,
+            sandbox,
             listener,
             signals,
             lease,
@@ -385,7 +385,7 @@ impl Server {
             return Err(format!("there is a container {} already", request.spec.id));
         }
         let init_of = self.pid_namespace(&request.spec.processes_of)?;
-        let mut container = Container::start(request, &self.config.spec, &self.dir, init_of, &self.host_mounts)
+        let mut container = Container::start(request, &self.config.spec, &self.dir, init_of, &self.sandbox)
             .map_err(|error| format!("start the container's process: {error}"))?;
         container.waiter = Some(id);
         if let Ok(ends) = fds.try_into() {

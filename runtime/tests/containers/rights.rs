@@ -44,7 +44,10 @@ fn users_capabilities_and_calls() -> Result<(), Failed> {
         check(privileged, "mount -t tmpfs t /tmp && echo mounted; ls -d /dev/mem /dev/kmsg 2>/dev/null | dd bs=8 count=1 2>/dev/null; echo", "mounted\n/dev/kms").await?;
         let read_only = Security { read_only_root: true, ..plain() };
         check(read_only, "touch /x 2>/dev/null || echo refused; touch /dev/shm/x && echo shm", "refused\nshm").await?;
-        check(plain(), "mknod /tmp/null c 1 3 && cat /tmp/null 2>/dev/null || echo inert", "inert").await?;
+        check(plain(), "for n in /n /dev/n; do mknod $n c 1 3 && echo x > $n && echo null; done", "null\nnull").await?;
+        let others =
+            "mknod /c c 1 11; mknod /b b 7 0; for n in /c /b; do e=$(dd if=$n count=0 2>&1); echo ${e##*:}; done";
+        check(plain(), others, "Operation not permitted\nOperation not permitted").await?;
         Ok(pod.delete().await?)
     })
 }

@@ -486,7 +486,7 @@ impl Actor {
         let (ctx, pod, paths, ip, sender) =
             (self.ctx.clone(), self.pod().clone(), self.paths.clone(), self.ip(), self.sender.clone());
         tokio::spawn(async move {
-            let work = prepare::files(&ctx, &pod, &made, ip.as_deref(), &paths);
+            let work = prepare::files(&ctx, &pod, &made, ip.as_deref(), &paths, first);
             let result = caught("files", &identity(&pod).uid, work).await.flatten();
             let _ = sender.send(Event::Files { first, result }).await;
         });

@@ -39,10 +39,21 @@ pub fn pod_spec(pod: &Pod, hostname: &str, places: &[Place], pids_max: u64, leas
         share_process_namespace: spec.is_some_and(|spec| flag(spec.share_process_namespace)),
         sysctls: sysctls.into_iter().map(|sysctl| (sysctl.name, sysctl.value)).collect(),
         tmpfs: places.iter().filter_map(|place| place.tmpfs.clone()).collect(),
+        shared: places.iter().filter(|place| is_shared(pod, place)).map(|place| place.path.clone()).collect(),
         resources: Resources { pids: pids_max, ..pod_resources(pod) },
         leased,
         ..PodSpec::default()
     }
+}
+
+/// Whether containers pass mounts to each other in a volume that ends with their pod. On the host, such a mount would outlive the pod, and its files would be
+/// removed with the volume's.
+fn is_shared(pod: &Pod, place: &Place) -> bool {
+    let containers =
+        pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
+    let mut mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten());
+    place.is_own()
+        && mounts.any(|mount| mount.name == place.name && mount.mount_propagation.as_deref() == Some("Bidirectional"))
 }
 
 /// The ports of the node that lead to a pod.
@@ -181,9 +192,9 @@ impl Parts<'_> {
                 return Err(format!("subPath {sub_path:?} must be relative and without '..'"));
             }
             let bidirectional = wanted.mount_propagation.as_deref() == Some("Bidirectional");
-            if bidirectional && (!privileged || place.tmpfs.is_some()) {
+            if bidirectional && (!privileged || (place.is_own() && !is_shared(self.pod, place))) {
                 return Err(format!(
-                    "mountPropagation Bidirectional of {:?} is for privileged containers and volumes on the node's file systems",
+                    "mountPropagation Bidirectional of {:?} is for privileged containers, and cannot be added to a pod's own volume later",
                     wanted.name
                 ));
             }
@@ -202,7 +213,8 @@ impl Parts<'_> {
                 recursive_read_only: matches!(wanted.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible")),
                 host_to_container: wanted.mount_propagation.as_deref() == Some("HostToContainer"),
                 bidirectional,
-                devices: privileged && matches!(place.content, Content::Host(_)),
+                devices: privileged && matches!(place.content, Content::Host(_) | Content::Local(_)),
+                default_devices: matches!(place.content, Content::Empty | Content::Kept),
             });
         }
         // Outer ones before those inside them.

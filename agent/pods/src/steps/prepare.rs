@@ -17,6 +17,7 @@ use crate::spec::fields::Situation;
 use crate::spec::translate::{PodPaths, host_ports, identity, pod_spec};
 use crate::storage::atomic;
 use crate::storage::files;
+use crate::storage::fs_group::give;
 use crate::storage::mount_points;
 use crate::storage::volumes::{self, Content, Place, Places, Sources};
 
@@ -84,13 +85,14 @@ pub async fn tear_down(ctx: &Context, pod: &Pod, made: Option<RuntimePod>) -> Re
 }
 
 /// Writes everything that Skiff writes into a pod's volumes, and the pod's own small files. Gives the time at which a
-/// token wants to be renewed (`u64::MAX` for never).
+/// token wants to be renewed (`u64::MAX` for never). `first`: no container has run in this sandbox yet.
 pub async fn files(
     ctx: &Arc<Context>,
     pod: &Arc<Pod>,
     made: &RuntimePod,
     ip: Option<&str>,
     paths: &PodPaths,
+    first: bool,
 ) -> Result<u64, String> {
     // An agent that has just begun finds its pods before it hears what they read. The level ends with the agent.
     let _ = ctx.desired.clone().wait_for(|level| level.synced).await;
@@ -114,7 +116,10 @@ pub async fn files(
     let written = tokio::task::spawn_blocking(move || {
         write_small(&paths.dir, &texts)?;
         let sources = Sources { pod: &pod, desired: &desired, situation: &situation, node: capacity, tokens: &tokens };
-        write_volumes(&sources, &made, ctx.places(&paths.volumes(), &desired))
+        let own = paths.volumes();
+        let at = ctx.places(&own, &desired);
+        write_volumes(&sources, &made, at)?;
+        if first { give_volumes(&pod, at) } else { Ok(()) }
     });
     written.await.map_err(|error| format!("writing files ended: {error}"))??;
     Ok(renew_ms)
@@ -160,6 +165,19 @@ fn write_volumes(sources: &Sources<'_>, made: &RuntimePod, at: Places<'_>) -> Re
     };
     let written: Vec<_> = volumes::places(sources.pod, at)?.iter().map(write).collect();
     written.into_iter().collect()
+}
+
+/// Once only: a program that runs may take the group's rights away again, and insist on that.
+fn give_volumes(pod: &Pod, at: Places<'_>) -> Result<(), String> {
+    let Some(group) = fs_group(pod) else { return Ok(()) };
+    let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+    let policy = context.and_then(|context| context.fs_group_change_policy.as_deref());
+    let lasts = |place: &Place| matches!(place.content, Content::Kept | Content::Local(_)) && !place.read_only;
+    volumes::places(pod, at)?.into_iter().filter(lasts).try_for_each(|place| {
+        let told =
+            |error| format!("MountVolume.SetUp failed for volume {:?} : give it to the fsGroup: {error}", place.name);
+        give(&place.path, group, policy).map_err(told)
+    })
 }
 
 fn write_volume(sources: &Sources<'_>, made: &RuntimePod, place: &Place) -> Result<(), String> {

@@ -3,6 +3,7 @@
 pub mod atomic;
 pub mod disk_usage;
 pub mod files;
+pub mod fs_group;
 pub mod local_storage;
 pub mod mount_points;
 pub mod reclaim;

@@ -37,6 +37,13 @@ pub struct Place {
     pub read_only: bool,
 }
 
+impl Place {
+    /// Whether it is a directory that ends with its pod.
+    pub fn is_own(&self) -> bool {
+        matches!(self.content, Content::Empty | Content::Files)
+    }
+}
+
 /// Where volumes are.
 #[derive(Clone, Copy)]
 pub struct Places<'a> {
@@ -57,6 +64,8 @@ pub enum Content {
     Empty,
     /// It is the host's.
     Host(HostPathVolumeSource),
+    /// A directory of the host that is there for pods alone.
+    Local(HostPathVolumeSource),
     /// Files that follow objects.
     Files,
     /// What pods before it have left, for it and those that follow.
@@ -99,9 +108,10 @@ fn claimed(volume: &Volume, (key, read_only): (Key, bool), at: Places<'_>) -> Re
     }
     let spec = bound.spec.clone().unwrap_or_default();
     let local = spec.local.map(|local| HostPathVolumeSource { path: local.path, type_: Some("Directory".into()) });
-    match spec.host_path.or(local) {
-        Some(source) => Ok(place(source.path.clone().into(), Content::Host(source))),
-        None => Err(format!(
+    match (spec.host_path, local) {
+        (Some(source), _) => Ok(place(source.path.clone().into(), Content::Host(source))),
+        (None, Some(source)) => Ok(place(source.path.clone().into(), Content::Local(source))),
+        (None, None) => Err(format!(
             "the volume {name:?} is of a kind that this node cannot mount; it has hostPath, local, and those of the class local-path"
         )),
     }
@@ -151,7 +161,7 @@ fn place(pod: &Pod, volume: &Volume, at: Places<'_>) -> Result<Place, String> {
 pub fn make(place: &Place, group: Option<u32>) -> Result<(), String> {
     let fail = |error: io::Error| format!("{}: {error}", place.path.display());
     match &place.content {
-        Content::Host(source) => host_path(source),
+        Content::Host(source) | Content::Local(source) => host_path(source),
         // Laid out with each container that mounts it.
         Content::Image(_) => Ok(()),
         Content::Empty | Content::Files if place.tmpfs.is_some() => Ok(()),
@@ -167,8 +177,7 @@ pub fn make(place: &Place, group: Option<u32>) -> Result<(), String> {
     }
 }
 
-/// A directory that may be there already, as its pods have left it: they may have taken rights away from others, or given it to a user. A group that is new to it
-/// may write from now on.
+/// A directory that may be there already, as its pods have left it: they may have taken rights away from others, or given it to a user.
 fn keep(path: &Path, group: Option<u32>) -> io::Result<()> {
     match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -176,13 +185,7 @@ fn keep(path: &Path, group: Option<u32>) -> io::Result<()> {
             fs::create_dir(path)?;
             share(path, group, 0o777)
         }
-        there => {
-            let there = there?;
-            match group.filter(|group| *group != there.gid()) {
-                Some(_) => share(path, group, there.mode() & 0o7777 | 0o070),
-                None => Ok(()),
-            }
-        }
+        there => there.map(drop),
     }
 }
 

@@ -5,6 +5,7 @@ mod fixture;
 mod idle;
 mod kept;
 mod life;
+mod mounts;
 mod refused;
 mod restarts;
 mod streams;
@@ -17,8 +18,16 @@ fn main() {
     fixture::maybe_echo();
     let arguments = Arguments::from_args();
     let missing = !nix::unistd::Uid::effective().is_root() && std::env::var_os("CI").is_none();
-    let tables: [&[Test]; _] =
-        [life::TESTS, changes::TESTS, kept::TESTS, idle::TESTS, refused::TESTS, restarts::TESTS, streams::TESTS];
+    let tables: [&[Test]; _] = [
+        life::TESTS,
+        changes::TESTS,
+        kept::TESTS,
+        idle::TESTS,
+        mounts::TESTS,
+        refused::TESTS,
+        restarts::TESTS,
+        streams::TESTS,
+    ];
     let trials =
         tables.into_iter().flatten().map(|(name, test)| Trial::test(*name, test).with_ignored_flag(missing)).collect();
     if missing {
