@@ -26,6 +26,7 @@ pub mod image;
 mod overlay;
 pub mod owned;
 pub mod private;
+mod profile;
 pub mod spec;
 mod sys;
 pub mod sysctl;
@@ -35,6 +36,7 @@ pub use client::{Attached, ExecIo, ExecSession, Hold, Pod, Recovered, Runtime, R
 pub use error::{Error, Result};
 pub use helper::{helper_main, maybe_run_helper};
 pub use image::{ImageBuilder, ImageConfig, ImageRecord, ImageStore};
+pub use profile::SeccompProfile;
 pub use spec::{
     ContainerSpec, ContainerState, ExecSpec, LogSpec, Mount, Phase, PodSpec, PodState, Resources, Rlimit, Security,
     Stats, Tmpfs,

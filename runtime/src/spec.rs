@@ -7,6 +7,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::profile::SeccompProfile;
+
 /// A sandbox: the namespaces and the helper process that containers of one pod share.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -185,6 +187,8 @@ pub struct Security {
     pub drop_capabilities: Vec<String>,
     /// No system call filter.
     pub seccomp_unconfined: bool,
+    /// This filter in place of the runtime's own.
+    pub seccomp_profile: Option<SeccompProfile>,
     /// Leave `/proc` and `/sys` unmasked.
     pub unmasked_proc: bool,
 }

@@ -28,6 +28,8 @@ pub struct PodsConfig {
     pub root_dir: PathBuf,
     /// Volumes that outlive their pods, a directory each.
     pub volumes_dir: PathBuf,
+    /// Seccomp profiles that pods name as `Localhost`.
+    pub seccomp_dir: PathBuf,
     /// Container logs.
     pub log_dir: PathBuf,
     /// The node's name.

@@ -3,7 +3,8 @@
 //! It runs in the helper's child, alone, and tells its parent over a packet socket: `T` with a terminal's master, `E` with
 //! the reason of a failure. The socket closes by itself when the program starts. The order matters: control groups
 //! before the root is left, mounts before rights are dropped, the filter before the user changes (unless no_new_privs
-//! lets it come last), and the death signal after, since a change of user clears it.
+//! lets it come last), and the death signal after, since a change of user clears it. A profile of one's own comes right before
+//! `exec`: it was written for the program, and need allow nothing of all this.
 
 use std::convert::Infallible;
 use std::ffi::CString;
@@ -19,6 +20,7 @@ use nix::sys::stat::Mode;
 use super::identity;
 use super::sandbox::Sandbox;
 use super::{devices, mounts, seccomp};
+use crate::profile::SeccompProfile;
 use crate::spec::{ContainerSpec, ExecSpec, PodSpec, Rlimit, Security};
 use crate::sys;
 use crate::wire::{self, StartRequest};
@@ -79,18 +81,25 @@ pub fn become_program(
     std::env::set_current_dir(cwd).map_err(|error| format!("change to the working directory {cwd}: {error}"))?;
     let env = environment(spec, program, &user, hostname);
     restore_signals()?;
-    drop_rights(security, &user)?;
+    let profile = drop_rights(security, &user)?;
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).map_err(|error| format!("set the death signal: {error}"))?;
     // SAFETY: close_range only marks descriptors; 0, 1 and 2 stay.
     sys::check(unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) })
         .map_err(|error| format!("mark descriptors: {error}"))?;
-    execute(&program.args, &env)
+    execute(&program.args, &env, profile)
 }
 
-fn drop_rights(security: &Security, user: &identity::User) -> Result<(), String> {
-    let set = identity::capabilities(security)?;
+/// Gives the filter that is still to be installed.
+fn drop_rights<'a>(security: &'a Security, user: &identity::User) -> Result<Option<&'a SeccompProfile>, String> {
+    let mut set = identity::capabilities(security)?;
     let filtered = !security.privileged && !security.seccomp_unconfined;
+    let profile = security.seccomp_profile.as_ref().filter(|_| filtered);
+    let filtered = filtered && profile.is_none();
     identity::bound(&set)?;
+    if profile.is_some() && !security.no_new_privileges {
+        // Installing takes it. It is neither in the bounding set nor inheritable, so `exec` is its end (capabilities(7)).
+        set.insert(caps::Capability::CAP_SYS_ADMIN);
+    }
     if filtered && !security.no_new_privileges {
         seccomp::apply(&set)?;
     }
@@ -101,7 +110,7 @@ fn drop_rights(security: &Security, user: &identity::User) -> Result<(), String>
             seccomp::apply(&set)?;
         }
     }
-    Ok(())
+    Ok(profile)
 }
 
 fn environment(
@@ -206,7 +215,7 @@ fn restore_signals() -> Result<(), String> {
         .map_err(|error| format!("restore signals: {error}"))
 }
 
-fn execute(args: &[String], env: &[(String, String)]) -> Result<Infallible, String> {
+fn execute(args: &[String], env: &[(String, String)], profile: Option<&SeccompProfile>) -> Result<Infallible, String> {
     let Some(program) = args.first().filter(|program| !program.is_empty()) else {
         return Err("there is no command: give one, or use an image that has an entry point".into());
     };
@@ -214,24 +223,28 @@ fn execute(args: &[String], env: &[(String, String)]) -> Result<Infallible, Stri
     let argv: Vec<CString> = args.iter().map(|arg| text(arg)).collect::<Result<_, _>>()?;
     let envp: Vec<CString> =
         env.iter().map(|(name, value)| text(&format!("{name}={value}"))).collect::<Result<_, _>>()?;
-    if program.contains('/') {
-        return match nix::unistd::execve(&text(program)?, &argv, &envp) {
-            Ok(never) => match never {},
-            Err(error) => Err(format!("exec: {program:?}: {}", words(error))),
-        };
-    }
     let path = env.iter().find(|(name, _)| name == "PATH").map_or("", |(_, path)| path.as_str());
+    let direct = program.contains('/');
+    let within = |dir: &str| text(&format!("{}/{program}", if dir.is_empty() { "." } else { dir }));
+    let candidates =
+        if direct { vec![text(program)?] } else { path.split(':').map(within).collect::<Result<_, _>>()? };
+    let pointers = |all: &[CString]| all.iter().map(|one| one.as_ptr()).chain([std::ptr::null()]).collect::<Vec<_>>();
+    let (arguments, variables) = (pointers(&argv), pointers(&envp));
+    // From here on not even memory is asked for, unless it fails.
+    if let Some(profile) = profile {
+        profile.install().map_err(|error| format!("install the seccomp profile: {error}"))?;
+    }
     let mut worst = nix::Error::ENOENT;
-    for dir in path.split(':') {
-        let candidate = format!("{}/{program}", if dir.is_empty() { "." } else { dir });
-        match nix::unistd::execve(&text(&candidate)?, &argv, &envp) {
-            Ok(never) => match never {},
-            Err(nix::Error::ENOENT | nix::Error::ENOTDIR) => {}
-            Err(error) => worst = error,
+    for candidate in &candidates {
+        // SAFETY: both lists end with null, and they and their strings outlive the call.
+        unsafe { libc::execve(candidate.as_ptr(), arguments.as_ptr(), variables.as_ptr()) };
+        match nix::Error::last() {
+            nix::Error::ENOENT | nix::Error::ENOTDIR if !direct => {}
+            error => worst = error,
         }
     }
     match worst {
-        nix::Error::ENOENT => Err(format!("exec: {program:?}: executable file not found in $PATH")),
+        nix::Error::ENOENT if !direct => Err(format!("exec: {program:?}: executable file not found in $PATH")),
         error => Err(format!("exec: {program:?}: {}", words(error))),
     }
 }

@@ -13,8 +13,7 @@ use seccompiler::{
     TargetArch, apply_filter,
 };
 
-/// The last system call number that was looked at (`listns`, Linux 6.19).
-const LAST_KNOWN: i64 = 470;
+use crate::profile::LAST_KNOWN;
 
 /// Flags of `clone` that make namespaces.
 const NAMESPACES: [libc::c_int; 7] = [
@@ -96,7 +95,7 @@ fn programs(keeps: &CapsHashSet) -> Result<Vec<BpfProgram>, String> {
         BpfProgram::try_from(filter).map_err(|error| format!("system call filter: {error}"))
     };
     let errno = |errno: i32| SeccompAction::Errno(errno as u32);
-    let known = (0..=LAST_KNOWN).map(|call| (call, Vec::new())).collect();
+    let known = (0..=LAST_KNOWN).map(|call| (i64::from(call), Vec::new())).collect();
     let closed = REFUSED.iter().filter(|(opens, _)| !opens.is_some_and(|cap| keeps.contains(&cap)));
     let mut denied: BTreeMap<i64, Vec<SeccompRule>> =
         closed.flat_map(|(_, calls)| *calls).map(|call| (*call, Vec::new())).collect();

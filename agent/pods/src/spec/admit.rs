@@ -78,18 +78,8 @@ pub fn unsupported(spec: &PodSpec) -> Result<(), String> {
 }
 
 /// Why a container cannot be made as it is asked for.
-pub fn unsupported_container(pod: &Pod, container: &Container) -> Result<(), String> {
-    let shared = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+pub fn unsupported_container(container: &Container) -> Result<(), String> {
     let own = container.security_context.as_ref();
-    let profile = own
-        .and_then(|context| context.seccomp_profile.as_ref())
-        .or(shared.and_then(|context| context.seccomp_profile.as_ref()));
-    if let Some(profile) = profile.filter(|profile| profile.type_ == "Localhost") {
-        let file = profile.localhost_profile.as_deref().unwrap_or_default();
-        return Err(format!(
-            "the seccomp profile {file:?} of type Localhost cannot be loaded: this node's runtime has RuntimeDefault and Unconfined only"
-        ));
-    }
     // A pod that asks for one from the start is refused as a whole; an ephemeral container comes later.
     let armor = own.and_then(|context| context.app_armor_profile.as_ref());
     if armor.is_some_and(|profile| profile.type_ != "Unconfined") {
@@ -263,7 +253,7 @@ mod tests {
             let mut container = container;
             container["name"] = json!("c");
             let pod = pod(json!({"containers": [container]}));
-            let got = unsupported_container(&pod, &pod.spec.as_ref().unwrap().containers[0]);
+            let got = unsupported_container(&pod.spec.as_ref().unwrap().containers[0]);
             match part {
                 "" => assert_eq!(got, Ok(())),
                 part => assert!(got.as_ref().is_err_and(|error| error.contains(part)), "{got:?}"),
@@ -273,8 +263,6 @@ mod tests {
             json!({"securityContext": {"seccompProfile": {"type": "RuntimeDefault"}, "procMount": "Default"}}),
             "",
         );
-        let local = json!({"type": "Localhost", "localhostProfile": "a.json"});
-        container(json!({"securityContext": {"seccompProfile": local}}), "a.json");
         container(json!({"securityContext": {"procMount": "Unmasked"}}), "hostUsers");
         container(json!({"securityContext": {"appArmorProfile": {"type": "RuntimeDefault"}}}), "AppArmor");
         container(json!({"volumeDevices": [{"name": "v", "devicePath": "/dev/x"}]}), "block volumes");

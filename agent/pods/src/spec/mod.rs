@@ -6,4 +6,5 @@ pub mod env;
 pub mod ephemeral;
 pub mod fields;
 pub mod resources;
+pub mod seccomp;
 pub mod translate;

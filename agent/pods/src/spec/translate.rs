@@ -281,6 +281,8 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig) -> Result<Sec
         add_capabilities: capabilities.add.unwrap_or_default(),
         drop_capabilities: capabilities.drop.unwrap_or_default(),
         seccomp_unconfined: seccomp.is_some_and(|profile| profile.type_ == "Unconfined"),
+        // A file, which whoever starts the container reads.
+        seccomp_profile: None,
         // Refused before (`admit`): without a user namespace it would lay the host bare.
         unmasked_proc: false,
     })

@@ -15,6 +15,7 @@ use crate::life::observed::container_id;
 use crate::probes::check::{Look, Target};
 use crate::spec::admit;
 use crate::spec::env::environment;
+use crate::spec::seccomp;
 use crate::spec::translate::{Parts, PodPaths, identity};
 use crate::storage::volumes::{self, Content, Place};
 use crate::traits::{EnsuredImage, PullPolicy};
@@ -161,7 +162,7 @@ impl Starter {
 
     async fn run(&self, container: &Container, attempt: u32, image: &EnsuredImage) -> Result<Started, StartError> {
         let config = &self.ctx.config;
-        admit::unsupported_container(&self.pod, container).map_err(StartError::Unsupported)?;
+        admit::unsupported_container(container).map_err(StartError::Unsupported)?;
         let situation = self.ctx.situation(self.ip.as_deref().or(self.host_ip()));
         let env = environment(&self.pod, container, &self.ctx.now(), &situation, config.capacity)
             .map_err(StartError::Config)?;
@@ -179,6 +180,8 @@ impl Starter {
             node: config.capacity,
         };
         let mut spec = parts.spec().map_err(StartError::Config)?;
+        spec.security.seccomp_profile =
+            seccomp::load(&config.seccomp_dir, &self.pod, container).map_err(StartError::Unsupported)?;
         spec.processes_of = self.processes_of.clone().map_err(StartError::Config)?;
         let failed = |message: String| StartError::Run { image_ref: image.image_ref.clone(), message };
         self.prepare_files(container, attempt).map_err(|error| failed(error.to_string()))?;

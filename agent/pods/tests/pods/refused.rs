@@ -3,12 +3,13 @@
 use libtest_mimic::Failed;
 use serde_json::json;
 
-use super::fixture::{IMAGE, Test, equal, with};
+use super::fixture::{IMAGE, Test, equal, once, script, with};
 
 pub const TESTS: &[Test] = &[
     ("refused::the_hosts_parameters", the_hosts_parameters),
     ("refused::what_nobody_would_give", what_nobody_would_give),
     ("refused::more_processes_than_a_pod_may_have", more_processes_than_a_pod_may_have),
+    ("refused::calls_by_a_profile", calls_by_a_profile),
 ];
 
 fn the_hosts_parameters() -> Result<(), Failed> {
@@ -83,5 +84,35 @@ fn more_processes_than_a_pod_may_have() -> Result<(), Failed> {
         .await?;
         // A shell that cannot fork gives up.
         equal(node.log("many", "main", false).await?.contains("all"), false)
+    })
+}
+
+fn calls_by_a_profile() -> Result<(), Failed> {
+    with(async |node| {
+        // What the runtime itself calls on the way to the program is not the profile's concern.
+        let profile = json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [
+            {"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO", "errnoRet": libc::EMLINK},
+            {"names": ["capset", "setgroups", "setresuid", "close_range"], "action": "SCMP_ACT_KILL_PROCESS"}]});
+        std::fs::create_dir_all(node.dir.join("seccomp"))?;
+        std::fs::write(node.dir.join("seccomp/own.json"), profile.to_string())?;
+        let tries = "e=$(mkdir /v/d 2>&1); echo ${e##*:}; \
+                     while read k v; do case $k in CapPrm:|NoNewPrivs:) echo $v;; esac; done < /proc/self/status; sleep 1000";
+        let cases = [
+            ("root", json!({}), "00000000a80425fb\n0"),
+            ("user", json!({"runAsUser": 5}), "0000000000000000\n0"),
+            ("bound", json!({"allowPrivilegeEscalation": false}), "00000000a80425fb\n1"),
+        ];
+        // Who joins has the filter too.
+        let probe = json!({"exec": {"command": ["sh", "-c", "! mkdir -p /v/probe"]}, "timeoutSeconds": 20});
+        let containers = cases
+            .each_ref()
+            .map(|(name, own, _)| script(name, tries, json!({"securityContext": own, "readinessProbe": probe})));
+        let local = json!({"seccompProfile": {"type": "Localhost", "localhostProfile": "own.json"}});
+        node.apply("own", once(&containers, json!({"securityContext": local})));
+        node.until_ready("own").await?;
+        for (name, _, rights) in cases {
+            node.until_log("own", name, &format!("Too many links\n{rights}\n")).await?;
+        }
+        Ok(())
     })
 }

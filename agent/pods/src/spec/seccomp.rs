@@ -1,0 +1,51 @@
+//! Seccomp profiles of type Localhost: files that the node's operator keeps in one directory, read whenever a container starts.
+
+use std::path::{Component, Path};
+
+use k8s_openapi::api::core::v1::{Container, Pod};
+use skiff_runtime::SeccompProfile;
+
+/// The profile below `dir` that a container asks for, if it does.
+pub fn load(dir: &Path, pod: &Pod, container: &Container) -> Result<Option<SeccompProfile>, String> {
+    let Some(name) = named(pod, container)? else { return Ok(None) };
+    let file = dir.join(name);
+    let json = std::fs::read(&file).map_err(|error| error.to_string());
+    let profile = json.and_then(|json| SeccompProfile::parse(&json));
+    profile.map(Some).map_err(|why| format!("cannot load seccomp profile {file:?}: {why}"))
+}
+
+/// The container's word counts before the pod's; a privileged one has no filter, whatever either says.
+fn named<'a>(pod: &'a Pod, container: &'a Container) -> Result<Option<&'a str>, String> {
+    let own = container.security_context.as_ref();
+    let shared = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.seccomp_profile.as_ref());
+    let privileged = own.is_some_and(|context| context.privileged == Some(true));
+    let profile = own.and_then(|context| context.seccomp_profile.as_ref()).or(shared);
+    let Some(profile) = profile.filter(|profile| profile.type_ == "Localhost" && !privileged) else { return Ok(None) };
+    let name = profile.localhost_profile.as_deref().unwrap_or_default();
+    match Path::new(name).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
+        true => Ok(Some(name)),
+        false => Err(format!("the seccomp profile {name:?} must be relative and without '..'")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    #[test]
+    fn whose_profile_counts() {
+        let local = |name: &str| json!({"seccompProfile": {"type": "Localhost", "localhostProfile": name}});
+        let pod = serde_json::from_value(json!({"spec": {"securityContext": local("pod")}})).unwrap();
+        let check = |own: Value, expect: Result<Option<&str>, ()>| {
+            let container = serde_json::from_value(json!({"securityContext": own})).unwrap();
+            assert_eq!(named(&pod, &container).map_err(drop), expect, "{own}");
+        };
+        check(json!({}), Ok(Some("pod")));
+        check(local("a/own"), Ok(Some("a/own")));
+        check(json!({"seccompProfile": {"type": "RuntimeDefault"}}), Ok(None));
+        check(json!({"privileged": true}), Ok(None));
+        check(local("/etc/shadow"), Err(()));
+        check(local("a/../../key"), Err(()));
+    }
+}

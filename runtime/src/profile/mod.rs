@@ -1,0 +1,264 @@
+//! System call filters of one's own: from the JSON of the OCI runtime specification (config-linux, "Seccomp") to the program that the kernel takes.
+//!
+//! A profile has many answers where a seccompiler filter has two, so the program is written here: rule after rule, the strictest first. What cannot be
+//! done as it is written is refused. Names that this machine has no call for are passed over, since one profile serves many architectures; that opens
+//! nothing, because calls newer than our list answer "not implemented", and those of another architecture end the process.
+
+mod calls;
+
+use libc::{BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JGE, BPF_JGT, BPF_JMP, BPF_LD, BPF_RET};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub(crate) use calls::LAST_KNOWN;
+
+/// Where a filter finds things (`seccomp_data` in seccomp(2)).
+const NUMBER: u32 = 0;
+const ARCH: u32 = 4;
+const ARGUMENTS: u32 = 16;
+
+/// A profile, ready for the kernel.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SeccompProfile {
+    flags: libc::c_ulong,
+    program: Vec<Instruction>,
+}
+
+/// Operation, how many to skip if it holds and if not, constant: `sock_filter`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[repr(C)]
+struct Instruction(u16, u8, u8, u32);
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Document {
+    default_action: String,
+    default_errno_ret: Option<u16>,
+    flags: Option<Vec<String>>,
+    syscalls: Option<Vec<Rule>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Rule {
+    names: Vec<String>,
+    action: String,
+    errno_ret: Option<u16>,
+    args: Option<Vec<Comparison>>,
+    includes: Option<serde_json::Map<String, Value>>,
+    excludes: Option<serde_json::Map<String, Value>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Comparison {
+    index: u32,
+    op: String,
+    #[serde(default)]
+    value: u64,
+    #[serde(default)]
+    value_two: u64,
+}
+
+impl SeccompProfile {
+    /// Reads one.
+    ///
+    /// # Errors
+    /// What is wrong with it or cannot be done, as a sentence.
+    pub fn parse(json: &[u8]) -> Result<SeccompProfile, String> {
+        let document: Document = serde_json::from_slice(json).map_err(|error| error.to_string())?;
+        let (arch, calls) = calls::native().ok_or("the system calls of this architecture are not known")?;
+        let mut rules = Vec::new();
+        for rule in document.syscalls.iter().flatten() {
+            rules.push((action(&rule.action, rule.errno_ret)?, rule));
+        }
+        // As signed numbers, the kernel's actions are in the order of their strictness.
+        rules.sort_by_key(|(action, _)| (action & libc::SECCOMP_RET_ACTION_FULL) as i32);
+        let mut program = vec![load(ARCH), jump(BPF_JEQ, arch, 1, 0), answer(libc::SECCOMP_RET_KILL_PROCESS)];
+        let unknown = answer(libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32);
+        program.extend([load(NUMBER), jump(BPF_JGT, LAST_KNOWN, 0, 1), unknown]);
+        for (action, rule) in rules {
+            for body in rule.bodies(action)? {
+                for number in rule.names.iter().filter_map(|name| calls.get(name.as_str())) {
+                    program.push(jump(BPF_JEQ, *number, 0, body.len() as u8));
+                    program.extend(&body);
+                }
+                if program.len() >= libc::BPF_MAXINSNS as usize {
+                    return Err("it has more rules than the kernel takes in one filter".into());
+                }
+            }
+        }
+        program.push(answer(action(&document.default_action, document.default_errno_ret)?));
+        let flags = document.flags.iter().flatten().try_fold(0, |all, name| flag(name).map(|one| all | one))?;
+        Ok(SeccompProfile { flags, program })
+    }
+
+    /// Puts it in force for the calling thread, for good. Needs no_new_privs or CAP_SYS_ADMIN.
+    pub(crate) fn install(&self) -> std::io::Result<()> {
+        let program =
+            libc::sock_fprog { len: self.program.len() as u16, filter: self.program.as_ptr().cast_mut().cast() };
+        // SAFETY: an instruction has the layout of sock_filter, and the kernel only copies the program during the call.
+        let result = unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, self.flags, &program) };
+        crate::sys::check(result).map(drop)
+    }
+}
+
+impl Rule {
+    /// What runs for each of its calls. Comparisons must all hold; but where two are of one argument, profiles mean that any may.
+    fn bodies(&self, action: u32) -> Result<Vec<Vec<Instruction>>, String> {
+        if self.includes.iter().chain(&self.excludes).any(|conditions| !conditions.is_empty()) {
+            return Err("includes and excludes are Docker's, not of OCI profiles: keep the rules that are to hold, without them".into());
+        }
+        let all = self.args.as_deref().unwrap_or_default();
+        if all.is_empty() {
+            return Ok(vec![vec![answer(action)]]);
+        }
+        let repeats = all.iter().enumerate().any(|(at, one)| all[..at].iter().any(|other| other.index == one.index));
+        let body = |comparisons: &[Comparison]| {
+            // From the end, so that each knows how far it is to the last instruction, with which the next rule begins.
+            comparisons.iter().try_fold(vec![answer(action), load(NUMBER)], |rest, comparison| {
+                Ok([comparison.or_skip(rest.len() as u8 - 1)?, rest].concat())
+            })
+        };
+        all.chunks(if repeats { 1 } else { all.len() }).map(body).collect()
+    }
+}
+
+impl Comparison {
+    /// Goes on if it holds, and skips so many more if not. A filter sees 64 bits as two halves.
+    fn or_skip(&self, skip: u8) -> Result<Vec<Instruction>, String> {
+        if self.index > 5 {
+            return Err(format!("no system call has an argument {}", self.index));
+        }
+        let halves = |value: u64| ((value >> 32) as u32, value as u32);
+        let (load_high, load_low) = (load(ARGUMENTS + 8 * self.index + 4), load(ARGUMENTS + 8 * self.index));
+        let (high, low) = halves(self.value);
+        let (test, yes, no) = match self.op.as_str() {
+            "SCMP_CMP_EQ" => (BPF_JEQ, 0, skip),
+            "SCMP_CMP_NE" => (BPF_JEQ, skip, 0),
+            "SCMP_CMP_GT" => (BPF_JGT, 0, skip),
+            "SCMP_CMP_LE" => (BPF_JGT, skip, 0),
+            "SCMP_CMP_GE" => (BPF_JGE, 0, skip),
+            "SCMP_CMP_LT" => (BPF_JGE, skip, 0),
+            "SCMP_CMP_MASKED_EQ" => {
+                let and = |mask| Instruction((BPF_ALU | BPF_AND) as u16, 0, 0, mask);
+                let wanted = halves(self.value_two & self.value);
+                let upper = [load_high, and(high), jump(BPF_JEQ, wanted.0, 0, skip + 3)];
+                return Ok([upper, [load_low, and(low), jump(BPF_JEQ, wanted.1, 0, skip)]].concat());
+            }
+            other => return Err(format!("there is no comparison {other:?}")),
+        };
+        let above = if test == BPF_JEQ { no } else { yes };
+        Ok(vec![
+            load_high,
+            jump(BPF_JGT, high, above + 3, 0),
+            jump(BPF_JEQ, high, 0, no + 2),
+            load_low,
+            jump(test, low, yes, no),
+        ])
+    }
+}
+
+fn action(name: &str, errno: Option<u16>) -> Result<u32, String> {
+    let errno = errno.map_or(libc::EPERM as u32, u32::from);
+    match name {
+        "SCMP_ACT_KILL_PROCESS" => Ok(libc::SECCOMP_RET_KILL_PROCESS),
+        "SCMP_ACT_KILL" | "SCMP_ACT_KILL_THREAD" => Ok(libc::SECCOMP_RET_KILL_THREAD),
+        "SCMP_ACT_TRAP" => Ok(libc::SECCOMP_RET_TRAP),
+        "SCMP_ACT_ERRNO" => Ok(libc::SECCOMP_RET_ERRNO | errno),
+        "SCMP_ACT_TRACE" => Ok(libc::SECCOMP_RET_TRACE | errno),
+        "SCMP_ACT_LOG" => Ok(libc::SECCOMP_RET_LOG),
+        "SCMP_ACT_ALLOW" => Ok(libc::SECCOMP_RET_ALLOW),
+        other => Err(format!("this runtime has no action {other:?}")),
+    }
+}
+
+fn flag(name: &str) -> Result<libc::c_ulong, String> {
+    match name {
+        // There is one thread when the filter comes.
+        "SECCOMP_FILTER_FLAG_TSYNC" => Ok(0),
+        "SECCOMP_FILTER_FLAG_LOG" => Ok(libc::SECCOMP_FILTER_FLAG_LOG),
+        "SECCOMP_FILTER_FLAG_SPEC_ALLOW" => Ok(libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW),
+        other => Err(format!("this runtime has no flag {other:?}")),
+    }
+}
+
+fn load(offset: u32) -> Instruction {
+    Instruction((BPF_LD | BPF_ABS) as u16, 0, 0, offset)
+}
+
+fn jump(test: u32, value: u32, yes: u8, no: u8) -> Instruction {
+    Instruction((BPF_JMP | test) as u16, yes, no, value)
+}
+
+fn answer(action: u32) -> Instruction {
+    Instruction(BPF_RET as u16, 0, 0, action)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn parse(rules: &[Value]) -> Result<SeccompProfile, String> {
+        SeccompProfile::parse(json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": rules}).to_string().as_bytes())
+    }
+
+    fn deny(errno: i32, args: Value) -> Value {
+        json!({"names": ["of_another_machine", "getppid"], "action": "SCMP_ACT_ERRNO", "errnoRet": errno, "args": args})
+    }
+
+    /// What the kernel answers to a thread with these rules; 0 where the call is made.
+    fn errno(rules: &[Value], first: u64, second: u64) -> i32 {
+        let profile = parse(rules).unwrap();
+        let call = move || {
+            nix::sys::prctl::set_no_new_privs().unwrap();
+            profile.install().unwrap();
+            // SAFETY: getppid looks at no argument.
+            crate::sys::check(unsafe { libc::syscall(libc::SYS_getppid, first, second) })
+        };
+        std::thread::spawn(call).join().unwrap().err().and_then(|error| error.raw_os_error()).unwrap_or(0)
+    }
+
+    #[test]
+    fn comparisons_are_of_all_64_bits() {
+        const VALUE: u64 = 5 << 32 | 5;
+        let check = |op: &str, holds: fn(u64) -> bool| {
+            let comparison =
+                json!({"index": 1, "op": format!("SCMP_CMP_{op}"), "value": VALUE, "valueTwo": 4u64 << 32 | 5});
+            let rules = [deny(7, json!([comparison])), deny(8, Value::Null)];
+            for argument in (4..8).flat_map(|high| (4..8).map(move |low| high << 32 | low)) {
+                assert_eq!(errno(&rules, 0, argument), if holds(argument) { 7 } else { 8 }, "{op} {argument:x}");
+            }
+        };
+        check("EQ", |it| it == VALUE);
+        check("NE", |it| it != VALUE);
+        check("GT", |it| it > VALUE);
+        check("GE", |it| it >= VALUE);
+        check("LT", |it| it < VALUE);
+        check("LE", |it| it <= VALUE);
+        check("MASKED_EQ", |it| it & VALUE == 4 << 32 | 5);
+    }
+
+    #[test]
+    fn rules_together() {
+        let is = |index: u32, value: u64| json!({"index": index, "op": "SCMP_CMP_EQ", "value": value});
+        let check = |rules: &[Value], expect: [i32; 4]| {
+            assert_eq!([(1, 1), (1, 2), (2, 2), (3, 3)].map(|(a, b)| errno(rules, a, b)), expect, "{rules:?}");
+        };
+        check(&[deny(7, json!([is(0, 1), is(1, 2)]))], [0, 7, 0, 0]);
+        check(&[deny(7, json!([is(0, 1), is(0, 3)]))], [7, 7, 0, 7]);
+        check(&[json!({"names": ["getppid"], "action": "SCMP_ACT_ALLOW"}), deny(7, json!([is(0, 2)]))], [0, 0, 7, 0]);
+    }
+
+    #[test]
+    fn what_cannot_be_done_is_refused() {
+        let check = |rules: &[Value], part: &str| assert!(parse(rules).unwrap_err().contains(part), "{part}");
+        check(&[json!({"name": "read", "action": "SCMP_ACT_LOG"})], "names");
+        check(&[json!({"names": [], "action": "SCMP_ACT_NOTIFY"})], "SCMP_ACT_NOTIFY");
+        check(&[json!({"names": [], "action": "SCMP_ACT_ALLOW", "includes": {"caps": ["CAP_BPF"]}})], "includes");
+        check(&[deny(1, json!([{"index": 6, "op": "SCMP_CMP_EQ"}]))], "argument 6");
+        check(&[deny(1, json!([{"index": 0, "op": "ODD"}]))], "ODD");
+        check(&vec![deny(1, Value::Null); 2100], "more rules");
+    }
+}
