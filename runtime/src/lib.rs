@@ -16,7 +16,7 @@
 //! Every program that uses the crate calls [`maybe_run_helper`] first thing in its `main`.
 //!
 //! Deliberately absent: Kubernetes types, networks (a pod's network namespace has a path; who wires it is not known
-//! here), user namespaces, and any program that is run to do what a system call can do.
+//! here), and any program that is run to do what a system call can do.
 
 pub mod cgroup;
 mod client;

@@ -25,6 +25,9 @@ pub struct PodSpec {
     pub host_pid: bool,
     /// Use the host's System V IPC and POSIX message queues.
     pub host_ipc: bool,
+    /// Gives it users of its own, 0 to 65535, who are nobody on the host; it can share no namespace with the host then. Pods that name the same file (made when absent,
+    /// always empty) get different ranges of the host's ids.
+    pub user_ranges: Option<PathBuf>,
     /// One PID namespace for all containers of the pod instead of one each.
     pub share_process_namespace: bool,
     /// Kernel parameters of the pod's own namespaces (`net.ipv4.ip_forward`, `1`); names with dots or slashes. Others are

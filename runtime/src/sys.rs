@@ -150,7 +150,20 @@ pub fn fd_path(fd: &impl AsRawFd) -> String {
 
 /// Changes flags (and propagation) of a mount and, if wanted, of all below it. Needs Linux 5.12.
 pub fn mount_setattr(mount: &impl AsRawFd, set: u64, propagation: u64, recursive: bool) -> io::Result<()> {
-    let attr = libc::mount_attr { attr_set: set, attr_clr: 0, propagation, userns_fd: 0 };
+    set_attributes(mount, libc::mount_attr { attr_set: set, attr_clr: 0, propagation, userns_fd: 0 }, recursive)
+}
+
+/// Maps the owners of all files in a tree of [`clone_tree`] as a user namespace does (mount_setattr(2), "ID-mapped mounts").
+pub fn idmap(tree: &impl AsRawFd, users: &impl AsRawFd) -> io::Result<()> {
+    let userns_fd = users.as_raw_fd() as u64;
+    set_attributes(
+        tree,
+        libc::mount_attr { attr_set: libc::MOUNT_ATTR_IDMAP, attr_clr: 0, propagation: 0, userns_fd },
+        true,
+    )
+}
+
+fn set_attributes(mount: &impl AsRawFd, attr: libc::mount_attr, recursive: bool) -> io::Result<()> {
     let flags = libc::AT_EMPTY_PATH | if recursive { libc::AT_RECURSIVE } else { 0 };
     // SAFETY: the pointers live for the call and the size is attr's own.
     let result = unsafe {

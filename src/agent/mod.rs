@@ -75,6 +75,7 @@ fn pods_config(options: &Options, welcome: &Welcome, node_ip: Ipv4Addr, capacity
         root_dir: options.data_dir.join("agent/pods"),
         volumes_dir: options.data_dir.join("agent/volumes"),
         seccomp_dir: options.data_dir.join("agent/seccomp"),
+        user_ranges: "/run/skiff-user-ranges".into(),
         log_dir: options.data_dir.join("logs"),
         node_name: options.node.clone(),
         host_ips: vec![node_ip.to_string()],

@@ -30,6 +30,8 @@ pub struct PodsConfig {
     pub volumes_dir: PathBuf,
     /// Seccomp profiles that pods name as `Localhost`.
     pub seccomp_dir: PathBuf,
+    /// The file by which pods with `hostUsers: false` get different ids: the same for all nodes of a machine.
+    pub user_ranges: PathBuf,
     /// Container logs.
     pub log_dir: PathBuf,
     /// The node's name.

@@ -7,6 +7,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use super::channel::{channel, fork_into};
 use super::container::Container;
 use super::init;
+use super::users::Users;
 use crate::spec::{ExecSpec, PodSpec};
 use crate::sys;
 
@@ -30,6 +31,7 @@ impl Exec {
         spec: &ExecSpec,
         container: &Container,
         pod: &PodSpec,
+        users: Option<&Users>,
         stdio: init::Stdio,
         connection: u64,
     ) -> io::Result<Exec> {
@@ -43,7 +45,8 @@ impl Exec {
             if program.cwd.is_empty() {
                 program.cwd.clone_from(&request.spec.cwd);
             }
-            let error = match init::join(request, container.state.pid) {
+            let enter = |()| users.map_or(Ok(()), |users| init::enter_users(users, &request.spec.security, &stdio));
+            let error = match init::join(request, container.state.pid).and_then(enter) {
                 Ok(()) => {
                     let Err(error) = init::become_program(&request.spec, &program, &pod.hostname, stdio, &theirs);
                     error

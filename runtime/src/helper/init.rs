@@ -19,6 +19,7 @@ use nix::sys::stat::Mode;
 
 use super::identity;
 use super::sandbox::Sandbox;
+use super::users::{self, Users};
 use super::{devices, mounts, seccomp};
 use crate::profile::SeccompProfile;
 use crate::spec::{ContainerSpec, ExecSpec, PodSpec, Rlimit, Security};
@@ -43,7 +44,8 @@ pub fn container(
     let spec = &request.spec;
     nix::sys::stat::umask(Mode::from_bits_truncate(UMASK));
     nix::unistd::setsid().map_err(|error| format!("start a session: {error}"))?;
-    let any_device = spec.security.privileged || spec.mounts.iter().any(|mount| mount.devices);
+    let outer = if sandbox.users.is_some() { &without_the_host(request)? } else { request };
+    let any_device = outer.spec.security.privileged || outer.spec.mounts.iter().any(|mount| mount.devices);
     let filtered =
         !any_device && devices::confine(&request.cgroup).map_err(|error| format!("limit its devices: {error}"))?;
     request.cgroup.enter().map_err(|error| error.to_string())?;
@@ -51,9 +53,41 @@ pub fn container(
     // Lowering it below the host's own takes a capability that a nested host may lack; that only changes who is killed first.
     let _ = fs::write("/proc/self/oom_score_adj", spec.oom_score_adj.to_string());
     spec.rlimits.iter().try_for_each(set_rlimit)?;
-    mounts::enter_root(request, pod, pod_dir, sandbox, filtered)?;
+    mounts::enter_root(outer, pod, pod_dir, sandbox, filtered && sandbox.users.is_none())?;
+    if let Some(users) = &sandbox.users {
+        enter_users(users, &spec.security, &stdio)?;
+        // A copy that belongs to the pod's users: they may add to it, and the kernel locks all that is there (mount_namespaces(7)).
+        unshare(CloneFlags::CLONE_NEWNS).map_err(|error| format!("lock the mounts: {error}"))?;
+    }
     let joined = ExecSpec { args: spec.args.clone(), cwd: spec.cwd.clone(), tty: spec.tty, ..ExecSpec::default() };
     become_program(spec, &joined, &pod.hostname, stdio, channel)
+}
+
+/// What is mounted for a container with users of its own. Its privileges are those of the pod's root: devices and control groups stay the host's.
+fn without_the_host(request: &StartRequest) -> Result<StartRequest, String> {
+    let mut request = request.clone();
+    let security = &mut request.spec.security;
+    security.unmasked_proc |= std::mem::take(&mut security.privileged);
+    for mount in &mut request.spec.mounts {
+        if mount.bidirectional {
+            return Err(format!("no mount below {} can leave a container with users of its own", mount.target));
+        }
+        mount.devices = false;
+    }
+    Ok(request)
+}
+
+/// Leaves the host's users, and takes the pipes along.
+pub fn enter_users(users: &Users, security: &Security, stdio: &Stdio) -> Result<(), String> {
+    stdio.iter().flatten().for_each(|end| own(end.as_raw_fd(), users.root, users.root));
+    users.enter().map_err(|error| format!("enter the pod's user namespace: {error}"))?;
+    let user = identity::resolve_here(security)?;
+    match [user.uid, user.gid].into_iter().chain(user.groups).find(|id| *id >= users::IDS) {
+        Some(id) => {
+            Err(format!("there is no user or group {id} in a pod with users of its own; take one below {}", users::IDS))
+        }
+        None => Ok(()),
+    }
 }
 
 /// The second half, also for a program that joins a container: terminal, directory, environment, rights, `exec`.
@@ -70,7 +104,7 @@ pub fn become_program(
     match stdio {
         Some(ends) => {
             for (end, target) in ends.iter().zip(0..) {
-                own(end.as_raw_fd(), &user);
+                own(end.as_raw_fd(), user.uid, user.gid);
                 onto(end.as_raw_fd(), target)?;
             }
         }
@@ -139,14 +173,14 @@ fn environment(
 }
 
 /// So that a program of another user can open `/dev/stdout`, as images that log there do.
-fn own(fd: RawFd, user: &identity::User) {
+fn own(fd: RawFd, uid: u32, gid: u32) {
     // SAFETY: plain fchown on a descriptor that the caller holds; refused for files that are not ours, which is fine.
     unsafe {
         let mut stat: libc::stat = std::mem::zeroed();
         let pipe =
             libc::fstat(fd, &mut stat) == 0 && matches!(stat.st_mode & libc::S_IFMT, libc::S_IFIFO | libc::S_IFSOCK);
-        if pipe && user.uid != 0 {
-            libc::fchown(fd, user.uid, user.gid);
+        if pipe && uid != 0 {
+            libc::fchown(fd, uid, gid);
         }
     }
 }

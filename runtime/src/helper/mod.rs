@@ -16,6 +16,7 @@ mod mounts;
 mod sandbox;
 mod seccomp;
 mod server;
+mod users;
 mod warden;
 
 use std::fs;
@@ -43,7 +44,10 @@ pub const SHM_DIR: &str = "shm";
 
 /// In a pod's own network namespace any user may serve any port and send echo requests, as with other runtimes: who is in
 /// there owns all of it. A pod's own parameters are set after these.
-const OPEN_NETWORK: [(&str, &str); 2] = [("ip_unprivileged_port_start", "0"), ("ping_group_range", "0 2147483647")];
+fn open_network(spec: &PodSpec) -> [(&'static str, &'static str); 2] {
+    let groups = if spec.user_ranges.is_some() { "0 65535" } else { "0 2147483647" };
+    [("ip_unprivileged_port_start", "0"), ("ping_group_range", groups)]
+}
 
 /// What a helper is told on disk.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -134,17 +138,49 @@ fn prepare(dir: &Path) -> Result<server::Server> {
     config.helper_cgroup.enter()?;
 
     let host_mounts = fs::File::open("/proc/self/ns/mnt").context(|| "open the host's mount namespace".into())?.into();
-    let mut flags = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWUTS;
-    flags.set(CloneFlags::CLONE_NEWNET, !spec.host_network);
-    flags.set(CloneFlags::CLONE_NEWIPC, !spec.host_ipc);
-    unshare(flags).context(|| format!("make the namespaces of pod {} (this needs root)", spec.id))?;
+    unshare(CloneFlags::CLONE_NEWNS).context(|| format!("make the namespaces of pod {} (this needs root)", spec.id))?;
     let none: Option<&str> = None;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)
         .context(|| "detach the helper's mounts".into())?;
+    let users = match &spec.user_ranges {
+        Some(ranges) => Some(own_users(spec, ranges)?),
+        None => namespaces(spec).map(|()| None)?,
+    };
+    if !spec.host_ipc {
+        let bytes = if spec.shm_bytes == 0 { 64 << 20 } else { spec.shm_bytes };
+        tmpfs(&dir.join(SHM_DIR), bytes, 0o1777)?;
+        users
+            .iter()
+            .try_for_each(|users| users.give(&dir.join(SHM_DIR)))
+            .context(on("hand over the shared memory in", dir))?;
+    }
+    for volume in &spec.tmpfs {
+        tmpfs(&volume.path, volume.size_bytes, volume.mode)?;
+    }
+    spec.shared.iter().try_for_each(|dir| share(dir))?;
+    let pod_mounts = fs::File::open("/proc/self/ns/mnt").context(|| "open the pod's mount namespace".into())?.into();
+    server::Server::new(dir, config, sandbox::Sandbox { host_mounts, pod_mounts, users })
+}
+
+fn own_users(spec: &PodSpec, ranges: &Path) -> Result<users::Users> {
+    if spec.host_network || spec.host_ipc || spec.host_pid {
+        let why = "with users of its own it can share neither network, IPC nor processes with the host".into();
+        return Err(crate::Error::Invalid { what: "pod", value: spec.id.clone(), why });
+    }
+    users::Users::new(ranges, &spec.id, || namespaces(spec))
+        .context(on("make a user namespace with a range of", ranges))
+}
+
+/// Makes and sets up the namespaces of network, IPC and host name.
+fn namespaces(spec: &PodSpec) -> Result<()> {
+    let mut flags = CloneFlags::CLONE_NEWUTS;
+    flags.set(CloneFlags::CLONE_NEWNET, !spec.host_network);
+    flags.set(CloneFlags::CLONE_NEWIPC, !spec.host_ipc);
+    unshare(flags).context(|| format!("make the namespaces of pod {}", spec.id))?;
     if !spec.host_network {
         loopback_up().context(|| "bring up the pod's loopback interface".into())?;
         // Best effort: a kernel that lacks one of them gives programs without rights a little less.
-        for (name, value) in OPEN_NETWORK {
+        for (name, value) in open_network(spec) {
             let _ = fs::write(Path::new("/proc/sys/net/ipv4").join(name), value);
         }
     }
@@ -156,16 +192,7 @@ fn prepare(dir: &Path) -> Result<server::Server> {
         let file = sysctl::file(name, spec.host_network, spec.host_ipc).map_err(refused)?;
         fs::write(&file, value).context(|| format!("set the kernel parameter {name} to {value:?}"))?;
     }
-    if !spec.host_ipc {
-        let bytes = if spec.shm_bytes == 0 { 64 << 20 } else { spec.shm_bytes };
-        tmpfs(&dir.join(SHM_DIR), bytes, 0o1777)?;
-    }
-    for volume in &spec.tmpfs {
-        tmpfs(&volume.path, volume.size_bytes, volume.mode)?;
-    }
-    spec.shared.iter().try_for_each(|dir| share(dir))?;
-    let pod_mounts = fs::File::open("/proc/self/ns/mnt").context(|| "open the pod's mount namespace".into())?.into();
-    server::Server::new(dir, config, sandbox::Sandbox { host_mounts, pod_mounts })
+    Ok(())
 }
 
 /// Makes a directory a mount that passes on what is mounted below it. The host hears nothing of it: the helper's mounts are its slaves.

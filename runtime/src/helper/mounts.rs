@@ -15,6 +15,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns};
 
 use super::sandbox::Sandbox;
+use super::users::{Users, as_root_of};
 use crate::cgroup::Cgroup;
 use crate::overlay::{Overlay, make_own};
 use crate::spec::{Mount, PodSpec};
@@ -65,9 +66,13 @@ pub fn enter_root(
     let nodev = if filtered || security.privileged { MsFlags::empty() } else { MsFlags::MS_NODEV };
     let dir = Path::new(&request.dir);
     let root_path = dir.join("root");
+    let users = sandbox.users.as_ref();
+    if let Some(users) = users {
+        shift_layers(request, users).map_err(|error| format!("mount the image: {error}"))?;
+    }
     overlay(request, &root_path, nodev)?;
     let root = Root::open(&root_path)?;
-    kernel(&root, request, pod, pod_dir, nodev)?;
+    as_root_of(users, || kernel(&root, request, pod, pod_dir, nodev, users))?;
     // Before the volumes, in which a neighbour may be renaming things at this moment.
     if !security.privileged && !security.unmasked_proc {
         protect(&root)?;
@@ -75,7 +80,7 @@ pub fn enter_root(
     for (number, volume) in request.spec.mounts.iter().enumerate() {
         let peers = if pod.shared.contains(&volume.source) { &sandbox.pod_mounts } else { &sandbox.host_mounts };
         let devices = volume.devices || (volume.default_devices && nodev.is_empty());
-        root.volume(&Mount { devices, ..laid(request, number, volume)? }, peers)?;
+        root.volume(&Mount { devices, ..laid(request, number, volume)? }, peers, users)?;
     }
     nix::unistd::fchdir(&root.fd).map_err(|error| format!("enter the root file system: {error}"))?;
     nix::unistd::pivot_root(".", ".").map_err(|error| format!("pivot into the root file system: {error}"))?;
@@ -87,6 +92,17 @@ pub fn enter_root(
             .map_err(|error| format!("make the root file system read-only: {error}"))?;
     }
     Ok(())
+}
+
+/// An overlay cannot be shifted, its layers can: they are covered with themselves. What is written has the host's ids, and ends with the container.
+fn shift_layers(request: &StartRequest, users: &Users) -> io::Result<()> {
+    let layers = open(Path::new(&request.layers_dir))?;
+    let tree = sys::clone_tree(&layers)?;
+    users.shift(&tree)?;
+    sys::attach_tree(&tree, &layers)?;
+    let own = Path::new(&request.dir);
+    make_own(own)?;
+    users.give(&own.join("upper"))
 }
 
 fn overlay(request: &StartRequest, root: &Path, flags: MsFlags) -> Result<(), String> {
@@ -124,7 +140,14 @@ fn laid(request: &StartRequest, number: usize, volume: &Mount) -> Result<Mount, 
     Ok(Mount { source, ..volume.clone() })
 }
 
-fn kernel(root: &Root, request: &StartRequest, pod: &PodSpec, pod_dir: &Path, nodev: MsFlags) -> Result<(), String> {
+fn kernel(
+    root: &Root,
+    request: &StartRequest,
+    pod: &PodSpec,
+    pod_dir: &Path,
+    nodev: MsFlags,
+    users: Option<&Users>,
+) -> Result<(), String> {
     let privileged = request.spec.security.privileged;
     let quiet = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC | MsFlags::MS_NODEV;
     root.filesystem("proc", "/proc", quiet, "")?;
@@ -141,7 +164,8 @@ fn kernel(root: &Root, request: &StartRequest, pod: &PodSpec, pod_dir: &Path, no
         }
     }
     let pts = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
-    root.filesystem("devpts", "/dev/pts", pts, "newinstance,ptmxmode=0666,mode=0620,gid=5")?;
+    let tty_group = users.map_or(0, |users| users.root) + 5;
+    root.filesystem("devpts", "/dev/pts", pts, &format!("newinstance,ptmxmode=0666,mode=0620,gid={tty_group}"))?;
     let quiet_shm = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV;
     if pod.host_ipc {
         root.bind(Path::new("/dev/shm"), "/dev/shm", Make::Dir, quiet_shm)?;
@@ -245,10 +269,13 @@ impl Root {
         nix::unistd::symlinkat(target, &parent, name).map_err(|error| format!("link {}: {error}", path.display()))
     }
 
-    fn volume(&self, volume: &Mount, peers: &OwnedFd) -> Result<(), String> {
+    fn volume(&self, volume: &Mount, peers: &OwnedFd, users: Option<&Users>) -> Result<(), String> {
         let fail = |error: io::Error| format!("the volume {} for {}: {error}", volume.source.display(), volume.target);
         let (tree, make) = tree(volume, peers).map_err(fail)?;
-        let target = self.target(&volume.target, make)?;
+        if let Some(users) = users.filter(|_| volume.layers.is_empty()) {
+            users.shift(&tree).map_err(fail)?;
+        }
+        let target = as_root_of(users, || self.target(&volume.target, make))?;
         // Files of the kernel are not for images or neighbours to replace: what masks and protects them goes by name.
         if sys::is_proc(&target).map_err(fail)? {
             return Err(format!("the volume for {} cannot be mounted: its place is in /proc", volume.target));

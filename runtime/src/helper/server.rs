@@ -308,8 +308,8 @@ impl Server {
         };
         let container = self.containers.iter().find(|have| have.state.id == spec.container);
         if let Some(container) = container {
-            let exec =
-                Exec::start(spec, container, &self.config.spec, stdio, id).map_err(|error| format!("exec: {error}"))?;
+            let exec = Exec::start(spec, container, &self.config.spec, self.sandbox.users.as_ref(), stdio, id)
+                .map_err(|error| format!("exec: {error}"))?;
             self.execs.insert(exec.pid, exec);
         }
         Ok(())

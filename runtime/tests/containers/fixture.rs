@@ -11,8 +11,9 @@ use skiff_runtime::{
 use tokio::io::AsyncReadExt;
 
 pub const IMAGE: &str = "localhost/shell:v1";
-const PROGRAMS: [&str; 14] = [
+const PROGRAMS: [&str; 15] = [
     "sh", "cat", "ls", "sleep", "id", "mkdir", "touch", "hostname", "mount", "mknod", "stat", "chmod", "unshare", "dd",
+    "umount",
 ];
 
 pub struct Fixture {

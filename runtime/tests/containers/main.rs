@@ -6,6 +6,7 @@ mod images;
 mod life;
 mod rights;
 mod speed;
+mod users;
 
 use fixture::Test;
 use libtest_mimic::{Arguments, Trial};
@@ -16,7 +17,7 @@ fn main() {
     let root = nix::unistd::Uid::effective().is_root();
     let missing = !root && std::env::var_os("CI").is_none();
     let mut trials = Vec::new();
-    let tables: [&[Test]; 5] = [guarded::TESTS, images::TESTS, life::TESTS, rights::TESTS, speed::TESTS];
+    let tables: [&[Test]; _] = [guarded::TESTS, images::TESTS, life::TESTS, rights::TESTS, speed::TESTS, users::TESTS];
     for (name, test) in tables.into_iter().flatten() {
         trials.push(Trial::test(*name, test).with_ignored_flag(missing));
     }

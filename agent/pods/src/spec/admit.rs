@@ -65,9 +65,6 @@ pub fn refusal(pod: &Pod, allowed: &[String], host: Host) -> Option<End> {
 
 /// What the runtime has no means for: the sandbox is not made.
 pub fn unsupported(spec: &PodSpec) -> Result<(), String> {
-    if spec.host_users == Some(false) {
-        return Err("hostUsers: false needs a user namespace, which this node's runtime does not support".into());
-    }
     if let Some(class) = spec.runtime_class_name.as_deref().filter(|class| !class.is_empty()) {
         return Err(format!("failed to get sandbox runtime: no runtime for {class:?} is configured"));
     }
@@ -78,20 +75,27 @@ pub fn unsupported(spec: &PodSpec) -> Result<(), String> {
 }
 
 /// Why a container cannot be made as it is asked for.
-pub fn unsupported_container(container: &Container) -> Result<(), String> {
+pub fn unsupported_container(pod: &Pod, container: &Container) -> Result<(), String> {
     let own = container.security_context.as_ref();
     // A pod that asks for one from the start is refused as a whole; an ephemeral container comes later.
     let armor = own.and_then(|context| context.app_armor_profile.as_ref());
     if armor.is_some_and(|profile| profile.type_ != "Unconfined") {
         return Err("this node's runtime applies no AppArmor profiles; use type Unconfined".into());
     }
-    if own.and_then(|context| context.proc_mount.as_deref()).is_some_and(|mount| mount == "Unmasked") {
-        return Err("procMount: Unmasked needs hostUsers: false, which this node's runtime does not support".into());
+    if own.and_then(|context| context.proc_mount.as_deref()).is_some_and(|mount| mount == "Unmasked")
+        && !has_own_users(pod)
+    {
+        return Err("procMount: Unmasked needs hostUsers: false".into());
     }
     if container.volume_devices.iter().flatten().next().is_some() {
         return Err("volumeDevices: this node provides no block volumes".into());
     }
     Ok(())
+}
+
+/// Whether it asks for a user namespace.
+pub fn has_own_users(pod: &Pod) -> bool {
+    pod.spec.as_ref().is_some_and(|spec| spec.host_users == Some(false))
 }
 
 /// What is asked for and, as elsewhere on a node like this, has no effect.
@@ -246,14 +250,14 @@ mod tests {
             }
         };
         check(json!({"hostUsers": true}), "");
-        check(json!({"hostUsers": false}), "user namespace");
+        check(json!({"hostUsers": false}), "");
         check(json!({"runtimeClassName": "kata"}), "no runtime for \"kata\"");
         check(json!({"resourceClaims": [{"name": "gpu"}]}), "dynamic resource allocation");
         let container = |container: Value, part: &str| {
             let mut container = container;
             container["name"] = json!("c");
             let pod = pod(json!({"containers": [container]}));
-            let got = unsupported_container(&pod.spec.as_ref().unwrap().containers[0]);
+            let got = unsupported_container(&pod, &pod.spec.as_ref().unwrap().containers[0]);
             match part {
                 "" => assert_eq!(got, Ok(())),
                 part => assert!(got.as_ref().is_err_and(|error| error.contains(part)), "{got:?}"),

@@ -8,6 +8,7 @@ use skiff_api::expand::expand;
 use skiff_runtime::{ContainerSpec, ImageConfig, LogSpec, Mount, PodSpec, Resources, Security};
 
 use crate::life::observed::container_id;
+use crate::spec::admit::has_own_users;
 use crate::spec::resources::{NodeCapacity, container_resources, oom_score_adj, pod_resources};
 use crate::storage::volumes::{Content, Place};
 use crate::traits::{EnsuredImage, HostPort, PodIdentity};
@@ -283,8 +284,8 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig) -> Result<Sec
         seccomp_unconfined: seccomp.is_some_and(|profile| profile.type_ == "Unconfined"),
         // A file, which whoever starts the container reads.
         seccomp_profile: None,
-        // Refused before (`admit`): without a user namespace it would lay the host bare.
-        unmasked_proc: false,
+        // Without a user namespace it would lay the host bare.
+        unmasked_proc: own.proc_mount.as_deref() == Some("Unmasked") && has_own_users(pod),
     })
 }
 

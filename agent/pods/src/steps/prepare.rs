@@ -40,7 +40,8 @@ pub async fn sandbox(
         .map_err(|why| ("FailedMount", format!("MountVolume.SetUp failed: {why}")))?;
     let hostname = files::hostname(pod, &ctx.config.node_name);
     let kernel_name = files::kernel_hostname(pod, &hostname, &ctx.config.cluster_domain).map_err(fail)?;
-    let spec = pod_spec(pod, &kernel_name, &places, ctx.config.pod_pids_max, lease::is_needed(pod, &level));
+    let mut spec = pod_spec(pod, &kernel_name, &places, ctx.config.pod_pids_max, lease::is_needed(pod, &level));
+    spec.user_ranges = admit::has_own_users(pod).then(|| ctx.config.user_ranges.clone());
     let host_network = spec.host_network;
     let made = ctx.deps.runtime.create_pod(spec).await.map_err(|error| fail(error.to_string()))?;
     if host_network {

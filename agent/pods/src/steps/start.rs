@@ -162,7 +162,7 @@ impl Starter {
 
     async fn run(&self, container: &Container, attempt: u32, image: &EnsuredImage) -> Result<Started, StartError> {
         let config = &self.ctx.config;
-        admit::unsupported_container(container).map_err(StartError::Unsupported)?;
+        admit::unsupported_container(&self.pod, container).map_err(StartError::Unsupported)?;
         let situation = self.ctx.situation(self.ip.as_deref().or(self.host_ip()));
         let env = environment(&self.pod, container, &self.ctx.now(), &situation, config.capacity)
             .map_err(StartError::Config)?;

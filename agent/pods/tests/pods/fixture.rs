@@ -106,6 +106,7 @@ impl Node {
             root_dir: dir.join("pods"),
             volumes_dir: dir.join("volumes"),
             seccomp_dir: dir.join("seccomp"),
+            user_ranges: dir.join("user-ranges"),
             log_dir: dir.join("logs"),
             node_name: "node-1".into(),
             host_ips: vec!["192.0.2.1".into()],

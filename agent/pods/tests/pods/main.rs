@@ -9,6 +9,7 @@ mod mounts;
 mod refused;
 mod restarts;
 mod streams;
+mod users;
 
 use fixture::Test;
 use libtest_mimic::{Arguments, Failed, Trial};
@@ -27,6 +28,7 @@ fn main() {
         refused::TESTS,
         restarts::TESTS,
         streams::TESTS,
+        users::TESTS,
     ];
     let trials =
         tables.into_iter().flatten().map(|(name, test)| Trial::test(*name, test).with_ignored_flag(missing)).collect();
