@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use skiff_api::admission::limits::pod_total;
 use skiff_api::quantity::Quantity as Parsed;
 use skiff_runtime::Resources;
 
@@ -50,17 +51,13 @@ pub fn kernel_resources(wanted: &ResourceRequirements) -> Resources {
     }
 }
 
-/// What the kernel is told for a whole pod: what its own `resources` say; without them, a weight that is the sum of its
-/// containers' requests.
+/// What the kernel is told for a whole pod: the limits of its own `resources`, and the weight of what was set aside for it, sidecars and init containers counted.
 pub fn pod_resources(pod: &Pod) -> Resources {
     let own = pod.spec.as_ref().and_then(|spec| spec.resources.clone()).unwrap_or_default();
     let (cpu_request, cpu_limit) = of(&own, "cpu");
-    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
-    let sum = containers
-        .filter_map(|container| container.resources.as_ref().and_then(|wanted| of(wanted, "cpu").0))
-        .fold(0i64, i64::saturating_add);
+    let total = pod_total(&serde_json::json!(pod), "requests").get("cpu").map(|total| total.milli_value());
     Resources {
-        cpu_shares: shares(cpu_request.unwrap_or(sum)),
+        cpu_shares: shares(cpu_request.or(total).unwrap_or(0)),
         cpu_quota_us: cpu_limit.map_or(0, quota_us),
         cpu_period_us: 100_000,
         memory_bytes: amount(own.limits.as_ref(), "memory").unwrap_or(0).max(0) as u64,
@@ -162,6 +159,19 @@ mod tests {
         check(json!({"requests": {"cpu": "250m", "memory": "64Mi"}}), 256, 0, 0);
         check(json!({"limits": {"cpu": "2", "memory": "64Mi"}}), 2048, 200_000, 64 << 20);
         check(json!({"limits": {"cpu": "1m"}}), 2, 1000, 0);
+    }
+
+    #[test]
+    fn a_pod_weighs_what_it_asked_for() {
+        let check = |init: &str, policy: Option<&str>, expect: u64| {
+            let init = json!({"restartPolicy": policy, "resources": {"requests": {"cpu": init}}});
+            let pod =
+                json!({"spec": {"initContainers": [init], "containers": [{"resources": {"requests": {"cpu": "1"}}}]}});
+            assert_eq!(pod_resources(&serde_json::from_value(pod).unwrap()).cpu_shares, expect, "{init}");
+        };
+        check("500m", None, 1024);
+        check("2", None, 2048);
+        check("500m", Some("Always"), 1536);
     }
 
     #[test]

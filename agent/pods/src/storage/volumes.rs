@@ -131,7 +131,13 @@ fn place(pod: &Pod, volume: &Volume, at: Places<'_>) -> Result<Place, String> {
             .map_or(0, |limit| limit.value().max(0) as u64);
         match source.medium.as_deref() {
             Some("Memory") => (memory(limit, 0o1777), Content::Empty),
-            _ => (None, Content::Empty),
+            None | Some("") => (None, Content::Empty),
+            Some(other) => {
+                return Err(format!(
+                    "the volume {:?} wants the medium {other}; this node has its disk and Memory",
+                    volume.name
+                ));
+            }
         }
     } else if let Some(source) = &volume.host_path {
         return Ok(Place {
@@ -452,6 +458,7 @@ mod tests {
         };
         check(json!({"name": "v", "emptyDir": {}}), Some(false));
         check(json!({"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}}), Some(true));
+        check(json!({"name": "v", "emptyDir": {"medium": "HugePages"}}), None);
         check(json!({"name": "v", "secret": {"secretName": "s"}}), Some(true));
         check(json!({"name": "v", "hostPath": {"path": "/x"}}), Some(false));
         check(json!({"name": "v", "persistentVolumeClaim": {"claimName": "x"}}), None);

@@ -35,7 +35,7 @@ impl Rules for RuntimeClass {
         warnings::idle::on_own_path(
             out,
             subresource,
-            "every pod runs by the one runtime of its node; the handler of a RuntimeClass is not looked at yet",
+            "nodes have no handlers yet, and start no pod that names a RuntimeClass",
         );
     }
 }
