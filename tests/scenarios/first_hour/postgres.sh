@@ -15,4 +15,6 @@ if [ ! -s "$data/PG_VERSION" ]; then
     echo 'host all all all scram-sha-256' >>"$data/pg_hba.conf"
     rm /tmp/password
 fi
+# fsGroup has opened the folder to the group, which the server does not put up with.
+chmod 700 "$data"
 exec postgres -D "$data" -c listen_addresses='*' -c jit=off "$@"
