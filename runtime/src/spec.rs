@@ -7,6 +7,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::profile::SeccompProfile;
+
 /// A sandbox: the namespaces and the helper process that containers of one pod share.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -23,6 +25,9 @@ pub struct PodSpec {
     pub host_pid: bool,
     /// Use the host's System V IPC and POSIX message queues.
     pub host_ipc: bool,
+    /// Gives it users of its own, 0 to 65535, who are nobody on the host; it can share no namespace with the host then. Pods that name the same file (made when absent,
+    /// always empty) get different ranges of the host's ids.
+    pub user_ranges: Option<PathBuf>,
     /// One PID namespace for all containers of the pod instead of one each.
     pub share_process_namespace: bool,
     /// Kernel parameters of the pod's own namespaces (`net.ipv4.ip_forward`, `1`); names with dots or slashes. Others are
@@ -31,6 +36,9 @@ pub struct PodSpec {
     /// Memory file systems mounted in the helper's own mount namespace, for volumes that must not touch a disk.
     /// They vanish with the pod. Containers refer to them by `path` as the source of a [`Mount`].
     pub tmpfs: Vec<Tmpfs>,
+    /// Directories (made when absent) in which the pod's containers pass mounts to each other ([`Mount::bidirectional`]). Those mounts never reach the host,
+    /// and vanish with the pod.
+    pub shared: Vec<PathBuf>,
     /// Size of the pod's `/dev/shm`; 0 means 64 MiB.
     pub shm_bytes: u64,
     /// Limits of the whole pod.
@@ -119,12 +127,14 @@ pub struct Mount {
     /// Mounts that the host makes later below `source` show up in the container.
     pub host_to_container: bool,
     /// That, and mounts that the container makes show up on the host (and in other containers that have
-    /// `host_to_container`). The source's mount must be shared (mount_namespaces(7)).
+    /// `host_to_container`). The source's mount must be shared (mount_namespaces(7)), unless it is among [`PodSpec::shared`].
     pub bidirectional: bool,
     /// Run no programs from it.
     pub no_exec: bool,
     /// Permit device files to be opened (off: they are inert).
     pub devices: bool,
+    /// ... only those for the devices that every container has, where the kernel can tell them from others.
+    pub default_devices: bool,
 }
 
 /// Limits; 0 means none.
@@ -180,6 +190,8 @@ pub struct Security {
     pub drop_capabilities: Vec<String>,
     /// No system call filter.
     pub seccomp_unconfined: bool,
+    /// This filter in place of the runtime's own.
+    pub seccomp_profile: Option<SeccompProfile>,
     /// Leave `/proc` and `/sys` unmasked.
     pub unmasked_proc: bool,
 }

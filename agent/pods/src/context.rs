@@ -28,6 +28,10 @@ pub struct PodsConfig {
     pub root_dir: PathBuf,
     /// Volumes that outlive their pods, a directory each.
     pub volumes_dir: PathBuf,
+    /// Seccomp profiles that pods name as `Localhost`.
+    pub seccomp_dir: PathBuf,
+    /// The file by which pods with `hostUsers: false` get different ids: the same for all nodes of a machine.
+    pub user_ranges: PathBuf,
     /// Container logs.
     pub log_dir: PathBuf,
     /// The node's name.

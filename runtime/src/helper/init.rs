@@ -3,7 +3,8 @@
 //! It runs in the helper's child, alone, and tells its parent over a packet socket: `T` with a terminal's master, `E` with
 //! the reason of a failure. The socket closes by itself when the program starts. The order matters: control groups
 //! before the root is left, mounts before rights are dropped, the filter before the user changes (unless no_new_privs
-//! lets it come last), and the death signal after, since a change of user clears it.
+//! lets it come last), and the death signal after, since a change of user clears it. A profile of one's own comes right before
+//! `exec`: it was written for the program, and need allow nothing of all this.
 
 use std::convert::Infallible;
 use std::ffi::CString;
@@ -17,7 +18,10 @@ use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, SigmaskHow, Signa
 use nix::sys::stat::Mode;
 
 use super::identity;
-use super::{mounts, seccomp};
+use super::sandbox::Sandbox;
+use super::users::{self, Users};
+use super::{devices, mounts, seccomp};
+use crate::profile::SeccompProfile;
 use crate::spec::{ContainerSpec, ExecSpec, PodSpec, Rlimit, Security};
 use crate::sys;
 use crate::wire::{self, StartRequest};
@@ -28,26 +32,62 @@ const UMASK: libc::mode_t = 0o022;
 /// A process's own ends of its three pipes; none when it gets a terminal.
 pub type Stdio = Option<[OwnedFd; 3]>;
 
-/// Becomes the first process of a container. `host`: the host's mount namespace.
+/// Becomes the first process of a container.
 pub fn container(
     request: &StartRequest,
     pod: &PodSpec,
     pod_dir: &Path,
-    host: &OwnedFd,
+    sandbox: &Sandbox,
     stdio: Stdio,
     channel: &OwnedFd,
 ) -> Result<Infallible, String> {
     let spec = &request.spec;
     nix::sys::stat::umask(Mode::from_bits_truncate(UMASK));
     nix::unistd::setsid().map_err(|error| format!("start a session: {error}"))?;
+    let outer = if sandbox.users.is_some() { &without_the_host(request)? } else { request };
+    let any_device = outer.spec.security.privileged || outer.spec.mounts.iter().any(|mount| mount.devices);
+    let filtered =
+        !any_device && devices::confine(&request.cgroup).map_err(|error| format!("limit its devices: {error}"))?;
     request.cgroup.enter().map_err(|error| error.to_string())?;
     unshare(CloneFlags::CLONE_NEWCGROUP).map_err(|error| format!("make a control group namespace: {error}"))?;
     // Lowering it below the host's own takes a capability that a nested host may lack; that only changes who is killed first.
     let _ = fs::write("/proc/self/oom_score_adj", spec.oom_score_adj.to_string());
     spec.rlimits.iter().try_for_each(set_rlimit)?;
-    mounts::enter_root(request, pod, pod_dir, host)?;
+    mounts::enter_root(outer, pod, pod_dir, sandbox, filtered && sandbox.users.is_none())?;
+    if let Some(users) = &sandbox.users {
+        enter_users(users, &spec.security, &stdio)?;
+        // A copy that belongs to the pod's users: they may add to it, and the kernel locks all that is there (mount_namespaces(7)).
+        unshare(CloneFlags::CLONE_NEWNS).map_err(|error| format!("lock the mounts: {error}"))?;
+    }
     let joined = ExecSpec { args: spec.args.clone(), cwd: spec.cwd.clone(), tty: spec.tty, ..ExecSpec::default() };
     become_program(spec, &joined, &pod.hostname, stdio, channel)
+}
+
+/// What is mounted for a container with users of its own. Its privileges are those of the pod's root: devices and control groups stay the host's.
+fn without_the_host(request: &StartRequest) -> Result<StartRequest, String> {
+    let mut request = request.clone();
+    let security = &mut request.spec.security;
+    security.unmasked_proc |= std::mem::take(&mut security.privileged);
+    for mount in &mut request.spec.mounts {
+        if mount.bidirectional {
+            return Err(format!("no mount below {} can leave a container with users of its own", mount.target));
+        }
+        mount.devices = false;
+    }
+    Ok(request)
+}
+
+/// Leaves the host's users, and takes the pipes along.
+pub fn enter_users(users: &Users, security: &Security, stdio: &Stdio) -> Result<(), String> {
+    stdio.iter().flatten().for_each(|end| own(end.as_raw_fd(), users.root, users.root));
+    users.enter().map_err(|error| format!("enter the pod's user namespace: {error}"))?;
+    let user = identity::resolve_here(security)?;
+    match [user.uid, user.gid].into_iter().chain(user.groups).find(|id| *id >= users::IDS) {
+        Some(id) => {
+            Err(format!("there is no user or group {id} in a pod with users of its own; take one below {}", users::IDS))
+        }
+        None => Ok(()),
+    }
 }
 
 /// The second half, also for a program that joins a container: terminal, directory, environment, rights, `exec`.
@@ -64,7 +104,7 @@ pub fn become_program(
     match stdio {
         Some(ends) => {
             for (end, target) in ends.iter().zip(0..) {
-                own(end.as_raw_fd(), &user);
+                own(end.as_raw_fd(), user.uid, user.gid);
                 onto(end.as_raw_fd(), target)?;
             }
         }
@@ -75,18 +115,25 @@ pub fn become_program(
     std::env::set_current_dir(cwd).map_err(|error| format!("change to the working directory {cwd}: {error}"))?;
     let env = environment(spec, program, &user, hostname);
     restore_signals()?;
-    drop_rights(security, &user)?;
+    let profile = drop_rights(security, &user)?;
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).map_err(|error| format!("set the death signal: {error}"))?;
     // SAFETY: close_range only marks descriptors; 0, 1 and 2 stay.
     sys::check(unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) })
         .map_err(|error| format!("mark descriptors: {error}"))?;
-    execute(&program.args, &env)
+    execute(&program.args, &env, profile)
 }
 
-fn drop_rights(security: &Security, user: &identity::User) -> Result<(), String> {
-    let set = identity::capabilities(security)?;
+/// Gives the filter that is still to be installed.
+fn drop_rights<'a>(security: &'a Security, user: &identity::User) -> Result<Option<&'a SeccompProfile>, String> {
+    let mut set = identity::capabilities(security)?;
     let filtered = !security.privileged && !security.seccomp_unconfined;
+    let profile = security.seccomp_profile.as_ref().filter(|_| filtered);
+    let filtered = filtered && profile.is_none();
     identity::bound(&set)?;
+    if profile.is_some() && !security.no_new_privileges {
+        // Installing takes it. It is neither in the bounding set nor inheritable, so `exec` is its end (capabilities(7)).
+        set.insert(caps::Capability::CAP_SYS_ADMIN);
+    }
     if filtered && !security.no_new_privileges {
         seccomp::apply(&set)?;
     }
@@ -97,7 +144,7 @@ fn drop_rights(security: &Security, user: &identity::User) -> Result<(), String>
             seccomp::apply(&set)?;
         }
     }
-    Ok(())
+    Ok(profile)
 }
 
 fn environment(
@@ -126,14 +173,14 @@ fn environment(
 }
 
 /// So that a program of another user can open `/dev/stdout`, as images that log there do.
-fn own(fd: RawFd, user: &identity::User) {
+fn own(fd: RawFd, uid: u32, gid: u32) {
     // SAFETY: plain fchown on a descriptor that the caller holds; refused for files that are not ours, which is fine.
     unsafe {
         let mut stat: libc::stat = std::mem::zeroed();
         let pipe =
             libc::fstat(fd, &mut stat) == 0 && matches!(stat.st_mode & libc::S_IFMT, libc::S_IFIFO | libc::S_IFSOCK);
-        if pipe && user.uid != 0 {
-            libc::fchown(fd, user.uid, user.gid);
+        if pipe && uid != 0 {
+            libc::fchown(fd, uid, gid);
         }
     }
 }
@@ -202,7 +249,7 @@ fn restore_signals() -> Result<(), String> {
         .map_err(|error| format!("restore signals: {error}"))
 }
 
-fn execute(args: &[String], env: &[(String, String)]) -> Result<Infallible, String> {
+fn execute(args: &[String], env: &[(String, String)], profile: Option<&SeccompProfile>) -> Result<Infallible, String> {
     let Some(program) = args.first().filter(|program| !program.is_empty()) else {
         return Err("there is no command: give one, or use an image that has an entry point".into());
     };
@@ -210,24 +257,28 @@ fn execute(args: &[String], env: &[(String, String)]) -> Result<Infallible, Stri
     let argv: Vec<CString> = args.iter().map(|arg| text(arg)).collect::<Result<_, _>>()?;
     let envp: Vec<CString> =
         env.iter().map(|(name, value)| text(&format!("{name}={value}"))).collect::<Result<_, _>>()?;
-    if program.contains('/') {
-        return match nix::unistd::execve(&text(program)?, &argv, &envp) {
-            Ok(never) => match never {},
-            Err(error) => Err(format!("exec: {program:?}: {}", words(error))),
-        };
-    }
     let path = env.iter().find(|(name, _)| name == "PATH").map_or("", |(_, path)| path.as_str());
+    let direct = program.contains('/');
+    let within = |dir: &str| text(&format!("{}/{program}", if dir.is_empty() { "." } else { dir }));
+    let candidates =
+        if direct { vec![text(program)?] } else { path.split(':').map(within).collect::<Result<_, _>>()? };
+    let pointers = |all: &[CString]| all.iter().map(|one| one.as_ptr()).chain([std::ptr::null()]).collect::<Vec<_>>();
+    let (arguments, variables) = (pointers(&argv), pointers(&envp));
+    // From here on not even memory is asked for, unless it fails.
+    if let Some(profile) = profile {
+        profile.install().map_err(|error| format!("install the seccomp profile: {error}"))?;
+    }
     let mut worst = nix::Error::ENOENT;
-    for dir in path.split(':') {
-        let candidate = format!("{}/{program}", if dir.is_empty() { "." } else { dir });
-        match nix::unistd::execve(&text(&candidate)?, &argv, &envp) {
-            Ok(never) => match never {},
-            Err(nix::Error::ENOENT | nix::Error::ENOTDIR) => {}
-            Err(error) => worst = error,
+    for candidate in &candidates {
+        // SAFETY: both lists end with null, and they and their strings outlive the call.
+        unsafe { libc::execve(candidate.as_ptr(), arguments.as_ptr(), variables.as_ptr()) };
+        match nix::Error::last() {
+            nix::Error::ENOENT | nix::Error::ENOTDIR if !direct => {}
+            error => worst = error,
         }
     }
     match worst {
-        nix::Error::ENOENT => Err(format!("exec: {program:?}: executable file not found in $PATH")),
+        nix::Error::ENOENT if !direct => Err(format!("exec: {program:?}: executable file not found in $PATH")),
         error => Err(format!("exec: {program:?}: {}", words(error))),
     }
 }

@@ -400,6 +400,10 @@ impl Actor {
                 self.note_pull_back_off(&name).await;
                 return true;
             }
+            Action::StartOver => {
+                self.start_over(now);
+                return true;
+            }
             Action::End(end) => {
                 if !end.reason.is_empty() {
                     self.event(None, end.failed, &end.reason, end.message.clone()).await;
@@ -482,7 +486,7 @@ impl Actor {
         let (ctx, pod, paths, ip, sender) =
             (self.ctx.clone(), self.pod().clone(), self.paths.clone(), self.ip(), self.sender.clone());
         tokio::spawn(async move {
-            let work = prepare::files(&ctx, &pod, &made, ip.as_deref(), &paths);
+            let work = prepare::files(&ctx, &pod, &made, ip.as_deref(), &paths, first);
             let result = caught("files", &identity(&pod).uid, work).await.flatten();
             let _ = sender.send(Event::Files { first, result }).await;
         });

@@ -8,6 +8,7 @@ use skiff_api::expand::expand;
 use skiff_runtime::{ContainerSpec, ImageConfig, LogSpec, Mount, PodSpec, Resources, Security};
 
 use crate::life::observed::container_id;
+use crate::spec::admit::has_own_users;
 use crate::spec::resources::{NodeCapacity, container_resources, oom_score_adj, pod_resources};
 use crate::storage::volumes::{Content, Place};
 use crate::traits::{EnsuredImage, HostPort, PodIdentity};
@@ -39,10 +40,21 @@ pub fn pod_spec(pod: &Pod, hostname: &str, places: &[Place], pids_max: u64, leas
         share_process_namespace: spec.is_some_and(|spec| flag(spec.share_process_namespace)),
         sysctls: sysctls.into_iter().map(|sysctl| (sysctl.name, sysctl.value)).collect(),
         tmpfs: places.iter().filter_map(|place| place.tmpfs.clone()).collect(),
+        shared: places.iter().filter(|place| is_shared(pod, place)).map(|place| place.path.clone()).collect(),
         resources: Resources { pids: pids_max, ..pod_resources(pod) },
         leased,
         ..PodSpec::default()
     }
+}
+
+/// Whether containers pass mounts to each other in a volume that ends with their pod. On the host, such a mount would outlive the pod, and its files would be
+/// removed with the volume's.
+fn is_shared(pod: &Pod, place: &Place) -> bool {
+    let containers =
+        pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
+    let mut mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten());
+    place.is_own()
+        && mounts.any(|mount| mount.name == place.name && mount.mount_propagation.as_deref() == Some("Bidirectional"))
 }
 
 /// The ports of the node that lead to a pod.
@@ -181,9 +193,9 @@ impl Parts<'_> {
                 return Err(format!("subPath {sub_path:?} must be relative and without '..'"));
             }
             let bidirectional = wanted.mount_propagation.as_deref() == Some("Bidirectional");
-            if bidirectional && (!privileged || place.tmpfs.is_some()) {
+            if bidirectional && (!privileged || (place.is_own() && !is_shared(self.pod, place))) {
                 return Err(format!(
-                    "mountPropagation Bidirectional of {:?} is for privileged containers and volumes on the node's file systems",
+                    "mountPropagation Bidirectional of {:?} is for privileged containers, and cannot be added to a pod's own volume later",
                     wanted.name
                 ));
             }
@@ -202,7 +214,8 @@ impl Parts<'_> {
                 recursive_read_only: matches!(wanted.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible")),
                 host_to_container: wanted.mount_propagation.as_deref() == Some("HostToContainer"),
                 bidirectional,
-                devices: privileged && matches!(place.content, Content::Host(_)),
+                devices: privileged && matches!(place.content, Content::Host(_) | Content::Local(_)),
+                default_devices: matches!(place.content, Content::Empty | Content::Kept),
             });
         }
         // Outer ones before those inside them.
@@ -269,8 +282,10 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig) -> Result<Sec
         add_capabilities: capabilities.add.unwrap_or_default(),
         drop_capabilities: capabilities.drop.unwrap_or_default(),
         seccomp_unconfined: seccomp.is_some_and(|profile| profile.type_ == "Unconfined"),
-        // Refused before (`admit`): without a user namespace it would lay the host bare.
-        unmasked_proc: false,
+        // A file, which whoever starts the container reads.
+        seccomp_profile: None,
+        // Without a user namespace it would lay the host bare.
+        unmasked_proc: own.proc_mount.as_deref() == Some("Unmasked") && has_own_users(pod),
     })
 }
 

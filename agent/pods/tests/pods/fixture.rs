@@ -20,7 +20,8 @@ use skiff_runtime::{ImageBuilder, ImageConfig, ImageStore, Runtime, RuntimeConfi
 use tokio::sync::{mpsc, watch};
 
 pub const IMAGE: &str = "localhost/shell:v1";
-const PROGRAMS: [&str; 11] = ["sh", "cat", "head", "ls", "sleep", "stty", "id", "touch", "rm", "stat", "readlink"];
+const PROGRAMS: [&str; 14] =
+    ["sh", "cat", "head", "ls", "sleep", "stty", "id", "touch", "rm", "stat", "readlink", "mkdir", "mount", "mknod"];
 /// Longer than anything here takes on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -104,6 +105,8 @@ impl Node {
         let config = PodsConfig {
             root_dir: dir.join("pods"),
             volumes_dir: dir.join("volumes"),
+            seccomp_dir: dir.join("seccomp"),
+            user_ranges: dir.join("user-ranges"),
             log_dir: dir.join("logs"),
             node_name: "node-1".into(),
             host_ips: vec!["192.0.2.1".into()],
@@ -310,4 +313,20 @@ pub fn maybe_echo() {
 
 pub fn equal<T: PartialEq + std::fmt::Debug>(got: T, expect: T) -> Result<(), Failed> {
     if got == expect { Ok(()) } else { Err(format!("got {got:?}, expected {expect:?}").into()) }
+}
+
+/// A container that runs a script with the volume `v` at `/v`, and `more` of its fields.
+pub fn script(name: &str, script: &str, more: Value) -> Value {
+    let mut container = json!({"name": name, "image": IMAGE, "command": ["sh", "-c", script],
+        "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    merge(&mut container, more);
+    container
+}
+
+/// A pod whose containers run once and share the empty volume `v`, unless `more` of its spec says otherwise.
+pub fn once(containers: &[Value], more: Value) -> Value {
+    let mut spec = json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 0, "containers": containers,
+        "volumes": [{"name": "v", "emptyDir": {}}]});
+    merge(&mut spec, more);
+    json!({ "spec": spec })
 }

@@ -5,8 +5,11 @@ mod fixture;
 mod idle;
 mod kept;
 mod life;
+mod mounts;
 mod refused;
+mod restarts;
 mod streams;
+mod users;
 
 use fixture::Test;
 use libtest_mimic::{Arguments, Failed, Trial};
@@ -16,7 +19,17 @@ fn main() {
     fixture::maybe_echo();
     let arguments = Arguments::from_args();
     let missing = !nix::unistd::Uid::effective().is_root() && std::env::var_os("CI").is_none();
-    let tables: [&[Test]; 6] = [life::TESTS, changes::TESTS, kept::TESTS, idle::TESTS, refused::TESTS, streams::TESTS];
+    let tables: [&[Test]; _] = [
+        life::TESTS,
+        changes::TESTS,
+        kept::TESTS,
+        idle::TESTS,
+        mounts::TESTS,
+        refused::TESTS,
+        restarts::TESTS,
+        streams::TESTS,
+        users::TESTS,
+    ];
     let trials =
         tables.into_iter().flatten().map(|(name, test)| Trial::test(*name, test).with_ignored_flag(missing)).collect();
     if missing {
