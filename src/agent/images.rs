@@ -1,16 +1,36 @@
-//! Where this node gets images: what it has, what the cluster keeps, and then a registry.
+//! Where this node gets images: what it has, what the cluster keeps, and then a registry. And what it says of those that it has.
 
 use super::link::Link;
 use super::wire;
 use crate::transfer;
 use futures_util::future::BoxFuture;
+use serde_json::json;
 use skiff_pods::{EnsuredImage, ImageError, ImageSource, PullPolicy, RegistryImages};
 use skiff_proto::fleet as pb;
-use skiff_runtime::ImageStore;
+use skiff_runtime::{ImageRecord, ImageStore};
+use std::cmp::Reverse;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// How names begin that no other registry has.
 const OWN: &str = "skiff.local/";
+
+/// How many images a Node lists, and how often they are looked at (both the kubelet's).
+const LISTED_MAX: usize = 50;
+const LISTED_EVERY: Duration = Duration::from_secs(10);
+
+/// Keeps the Node's list of its largest images true, for as long as the agent runs.
+pub async fn tell(store: ImageStore, link: Link) {
+    loop {
+        let store = store.clone();
+        if let Ok(mut images) = tokio::task::spawn_blocking(move || store.list()).await {
+            images.sort_by_key(|image| Reverse(image.size_bytes));
+            let listed = |image: ImageRecord| json!({"names": ([image.repo_digests, image.names].concat()), "sizeBytes": image.size_bytes});
+            link.has_images(images.into_iter().take(LISTED_MAX).map(listed).collect());
+        }
+        tokio::time::sleep(LISTED_EVERY).await;
+    }
+}
 
 /// The node's own store, filled from the cluster's servers or a registry.
 pub struct ClusterImages {

@@ -160,6 +160,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     };
     tokio::spawn(supervise::forever("wiring", follow));
     link.ready();
+    tokio::spawn(images::tell(runtime.images().clone(), link.clone()));
     tracing::info!(node = options.node, %node_ip, pod_cidr = welcome.pod_cidr, "this node runs");
     machine::wait_for_signal().await;
     link.goodbye().await;

@@ -111,6 +111,7 @@ pub fn autoscaler(local: &Local) -> anyhow::Result<()> {
     kubectl.says("rollout status deployment/busy --timeout=120s", &["successfully rolled out"])?;
     kubectl.until("top pods", |used| used.contains("busy-"))?;
     kubectl.until("top nodes", |used| used.contains("a1") && used.contains("a2"))?;
+    kubectl.will_say("get nodes -o jsonpath={..status.images}", &[IMAGE, "sizeBytes"])?;
     kubectl.says("top pods -l app=other", &["No resources found"])?;
     let replicas = "get deployment busy -o 'jsonpath={.spec.replicas}'";
     let worker = kubectl.run("get pods -o name")?;

@@ -8,7 +8,7 @@
 use serde_json::{Value, json};
 use skiff_scheduler::{Decision, Scheduler};
 use skiff_view::{Key, Resource, View};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const ROUND: usize = 256;
 
@@ -31,7 +31,10 @@ fn main() {
     let (nodes, pods) = (number(5_000), number(100_000));
     let only = arguments.next();
     println!("{nodes} nodes, {pods} pods, rounds of {ROUND}");
-    println!("{:<10} {:>9} {:>9} {:>12} {:>12} {:>10}", "mix", "placed", "first ms", "decisions/s", "news/s", "MB");
+    println!(
+        "{:<10} {:>9} {:>9} {:>12} {:>12} {:>10} {:>8}",
+        "mix", "placed", "first ms", "decisions/s", "news/s", "MB", "p99 ms"
+    );
     for (name, make) in MIXES.iter().filter(|(name, _)| only.as_ref().is_none_or(|o| o == name)) {
         measure(name, *make, nodes, pods);
     }
@@ -40,8 +43,7 @@ fn main() {
 fn measure(name: &str, make: Mix, nodes: usize, pods: usize) {
     let mut view = View::default();
     let (of_nodes, of_pods) = (Resource::new("", "v1", "nodes"), Resource::new("", "v1", "pods"));
-    for i in 0..nodes {
-        let node = node(i);
+    for node in (0..nodes).map(node) {
         let key = Key::new("", node["metadata"]["name"].as_str().unwrap_or_default());
         apply(&mut view, &of_nodes, &key, &node);
     }
@@ -74,6 +76,7 @@ fn measure(name: &str, make: Mix, nodes: usize, pods: usize) {
         }));
     }
     let grown_mb = resident_mb() - before_mb;
+    let p99_ms = one_by_one(&view);
     let mut hearing = Duration::ZERO;
     for round in bound.chunks(ROUND) {
         let changes: Vec<_> = round
@@ -89,13 +92,26 @@ fn measure(name: &str, make: Mix, nodes: usize, pods: usize) {
         hearing += on_cpu() - begun;
     }
     println!(
-        "{name:<10} {:>9} {:>9} {:>12.0} {:>12.0} {:>10.0}",
+        "{name:<10} {:>9} {:>9} {:>12.0} {:>12.0} {:>10.0} {p99_ms:>8.3}",
         bound.len(),
         first.as_millis(),
         pods as f64 / placing.as_secs_f64(),
         bound.len() as f64 / hearing.as_secs_f64(),
         grown_mb
     );
+}
+
+/// The 99th percentile of one decision, each a round of its own: milliseconds on the wall.
+fn one_by_one(view: &View) -> f64 {
+    let mut scheduler = Scheduler::default();
+    scheduler.reset(view);
+    let decide = || {
+        let begun = Instant::now();
+        scheduler.place(Duration::ZERO, 1, &mut || 0).first().map(|_| begun.elapsed())
+    };
+    let mut took: Vec<Duration> = std::iter::from_fn(decide).collect();
+    took.sort_unstable();
+    took.get(took.len() * 99 / 100).map_or(0.0, |time| time.as_secs_f64() * 1000.0)
 }
 
 fn apply(view: &mut View, resource: &Resource, key: &Key, object: &Value) {

@@ -2,6 +2,7 @@
 //! of them holds for all.
 
 use crate::amounts::Amounts;
+use crate::images::Images;
 use crate::storage::Storage;
 use k8s_openapi::api::core::v1::{NodeAffinity, PodAffinityTerm, Taint, Toleration, TopologySpreadConstraint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -190,6 +191,7 @@ pub struct PodClass {
     /// Pods of the same owner, known by their labels: where a pod does not say how it is spread, they are not all to be in one zone.
     pub siblings: Option<Spread>,
     pub storage: Storage,
+    pub images: Images,
     pub priority: i32,
     /// Whether pods of lower priority may end for it.
     pub preempts: bool,
@@ -235,6 +237,7 @@ impl PodClass {
             preferred,
             tolerations,
             storage: Storage::of(pod, view),
+            images: Images::of_pod(spec),
             priority: spec.priority.unwrap_or(0),
             preempts: spec.preemption_policy.as_deref() != Some("Never"),
             // A pod with a scheduler of its own is never chosen for; once it is somewhere, it counts as any other.

@@ -2,6 +2,7 @@
 
 use crate::amounts::Amounts;
 use crate::class::{PodClass, Strategy};
+use crate::images::Images;
 use k8s_openapi::api::core::v1::{Node, Taint};
 use skiff_api::requirement::Labels;
 use skiff_view::{Pod, View};
@@ -56,6 +57,7 @@ pub struct NodeFacts {
     pub cordoned: bool,
     pub allocatable: Amounts,
     pub pods_max: i64,
+    pub images: Images,
 }
 
 impl NodeFacts {
@@ -75,6 +77,7 @@ impl NodeFacts {
             cordoned: spec.and_then(|s| s.unschedulable) == Some(true),
             allocatable,
             pods_max,
+            images: Images::of_node(node),
         })
     }
 }

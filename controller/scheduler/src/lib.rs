@@ -36,6 +36,7 @@ mod explain;
 mod facts;
 mod fit;
 mod ids;
+mod images;
 mod links;
 mod node;
 mod order;

@@ -4,6 +4,7 @@ use crate::amounts::{Amounts, CPU, FIRST, MEMORY, Sums};
 use crate::class::HostPort;
 use crate::facts::NodeFacts;
 use crate::ids::{ClassId, DomainId, IdMap, KeyId, NodeId, Slab};
+use crate::images::Sketch;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -24,6 +25,7 @@ pub struct Node {
     pub plain: bool,
     pub allocatable: Amounts,
     pub pods_max: i64,
+    pub images: Sketch,
     pub requested: Sums,
     pub pods: u32,
     /// The values of its labels for the topology keys that somebody counts by.
@@ -52,6 +54,7 @@ pub struct Outline {
     /// 0 where the node is not there.
     pub pods_max: i64,
     pub rank: u32,
+    pub images: Sketch,
 }
 
 impl Outline {
@@ -65,6 +68,7 @@ impl Outline {
             pods: node.pods,
             pods_max: node.pods_max,
             rank: node.rank,
+            images: node.images,
         }
     }
 
@@ -110,6 +114,7 @@ impl Nodes {
             plain: false,
             allocatable: Amounts::default(),
             pods_max: 0,
+            images: Sketch::default(),
             requested: Sums::default(),
             pods: 0,
             values: Vec::new(),
@@ -133,6 +138,7 @@ impl Nodes {
         node.plain = facts.as_ref().is_some_and(|f| f.taints.is_empty() && !f.cordoned);
         node.allocatable = facts.as_ref().map(|f| f.allocatable.clone()).unwrap_or_default();
         node.pods_max = facts.as_ref().map_or(0, |f| f.pods_max);
+        node.images = facts.as_ref().map(|f| f.images.sketch()).unwrap_or_default();
         node.facts = facts;
         if !is {
             node.rank = 0;

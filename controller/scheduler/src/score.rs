@@ -23,6 +23,8 @@ pub struct Score {
     /// The larger share of CPU or memory that would be taken, in thousandths.
     pub load: i64,
     pub pods: u32,
+    /// The pod's large images that are here already. Any earlier, and one node would draw all pods of an image.
+    pub images: Reverse<u32>,
     /// The node's place among all by name.
     pub rank: u32,
 }
@@ -36,6 +38,7 @@ pub fn score(node: &Node, outline: &Outline, class: &PodClass, siblings: u32) ->
         let soft = facts.taints.iter().filter(|t| t.effect == "PreferNoSchedule" && !class.tolerations.bear(t));
         soft_taints = soft.count() as u32;
     }
+    let with_images = node.facts.as_ref().filter(|_| class.images.perhaps_among(outline.images) > 0);
     Score {
         wishes: Reverse(wishes),
         soft_taints,
@@ -44,6 +47,7 @@ pub fn score(node: &Node, outline: &Outline, class: &PodClass, siblings: u32) ->
         neighbours: 0,
         load: outline.load(&class.requests),
         pods: outline.pods,
+        images: Reverse(with_images.map_or(0, |facts| class.images.among(&facts.images))),
         rank: outline.rank,
     }
 }
@@ -52,7 +56,8 @@ impl Score {
     /// The best that a node could have without anybody's wishes for it, known from its outline alone.
     pub fn at_best(outline: &Outline, class: &PodClass) -> Score {
         let (load, pods, rank) = (outline.load(&class.requests), outline.pods, outline.rank);
-        Score { wishes: Reverse(0), soft_taints: 0, crowding: 0, siblings: 0, neighbours: 0, load, pods, rank }
+        let images = Reverse(class.images.perhaps_among(outline.images));
+        Score { wishes: Reverse(0), soft_taints: 0, crowding: 0, siblings: 0, neighbours: 0, load, pods, images, rank }
     }
 
     pub fn plus(self, pull: Pull) -> Score {
@@ -87,9 +92,10 @@ mod tests {
             neighbours: 1,
             load: 1,
             pods: 1,
+            images: Reverse(1),
             rank: 1,
         };
-        let rising: [fn(&mut Score); 8] = [
+        let rising: [fn(&mut Score); 9] = [
             |s| s.wishes.0 -= 1,
             |s| s.soft_taints += 1,
             |s| s.crowding += 1,
@@ -97,6 +103,7 @@ mod tests {
             |s| s.neighbours += 1,
             |s| s.load += 1,
             |s| s.pods += 1,
+            |s| s.images.0 -= 1,
             |s| s.rank += 1,
         ];
         // Worse in one field, and better in all that come after it, is worse.
@@ -122,6 +129,9 @@ mod tests {
                 score.pods = 0
             }
             if i < 7 {
+                score.images.0 = 2
+            }
+            if i < 8 {
                 score.rank = 0
             }
             assert!(plain < score, "field {i}: {score:?}");

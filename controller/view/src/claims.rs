@@ -4,7 +4,9 @@
 
 use crate::pod::Pod;
 use crate::view::View;
-use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{
+    NodeSelectorRequirement, NodeSelectorTerm, ObjectReference, PersistentVolume, PersistentVolumeClaim,
+};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
 use skiff_api::fencing::{has_one_writer, only_node, runs_once};
@@ -68,8 +70,25 @@ pub fn is_for_one_pod(claim: &PersistentVolumeClaim) -> bool {
 
 /// The nodes from which a volume is reached, one of these terms each; None: all of them.
 pub fn reach(volume: &PersistentVolume) -> Option<Vec<NodeTerm>> {
-    let required = volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?;
-    Some(required.node_selector_terms.iter().map(NodeTerm::of).collect())
+    let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
+    let mut terms = affinity.map(|required| required.node_selector_terms.clone());
+    for key in ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"] {
+        if let Some(places) = volume.metadata.labels.as_ref().and_then(|labels| labels.get(key)) {
+            let before = terms.unwrap_or_else(|| vec![NodeSelectorTerm::default()]);
+            terms = Some(before.iter().flat_map(|term| within(term, key, places)).collect());
+        }
+    }
+    Some(terms?.iter().map(NodeTerm::of).collect())
+}
+
+/// The nodes of a term that are in one of the places of a volume's label (`a__b`), and those that do not say where they are.
+fn within(term: &NodeSelectorTerm, key: &str, places: &str) -> [NodeSelectorTerm; 2] {
+    [("In", Some(places.split("__").map(String::from).collect())), ("DoesNotExist", None)].map(|(operator, values)| {
+        let (mut term, one) =
+            (term.clone(), NodeSelectorRequirement { key: key.into(), operator: operator.into(), values });
+        term.match_expressions.get_or_insert_default().push(one);
+        term
+    })
 }
 
 /// The bytes of storage among amounts of resources; none counts as 0.

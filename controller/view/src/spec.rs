@@ -94,6 +94,8 @@ impl Volume {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Container {
+    #[serde(skip_serializing)]
+    pub image: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -112,6 +114,7 @@ impl Hash for PodSpec {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.node_selector, self.priority, &self.scheduler_name, &self.subdomain).hash(state);
         for container in self.containers.iter().chain(&self.init_containers) {
+            container.image.hash(state);
             container.ports.iter().for_each(|port| (&port.name, port.container_port, port.host_port).hash(state));
             let resources = container.resources.iter().flat_map(|all| [&all.requests, &all.limits]).flatten().flatten();
             resources.for_each(|(name, amount)| (name, &amount.0).hash(state));

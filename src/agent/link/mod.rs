@@ -56,6 +56,8 @@ struct Inner {
     condition: Mutex<Option<Condition>>,
     /// What the node is short of.
     pressure: Mutex<Pressure>,
+    /// As `status.images` of the Node; None until they were looked at.
+    images: Mutex<Option<serde_json::Value>>,
     corrections: Mutex<Corrections>,
     welcome: watch::Sender<Option<pb::Welcome>>,
     tables: watch::Sender<Arc<Tables>>,
@@ -111,6 +113,7 @@ impl Link {
             ready: AtomicBool::new(false),
             condition: Mutex::default(),
             pressure: Mutex::default(),
+            images: Mutex::default(),
             corrections: Mutex::default(),
             welcome: watch::Sender::new(None),
             tables: watch::Sender::new(Arc::new(tables)),
@@ -224,10 +227,25 @@ impl Link {
         }
     }
 
+    /// Says which images the node has, if that is news.
+    pub fn has_images(&self, images: serde_json::Value) {
+        let before = lock(&self.inner.images).replace(images.clone());
+        if before != Some(images) {
+            self.tell_node_status();
+        }
+    }
+
+    fn add_images(&self, status: &mut serde_json::Value) {
+        if let Some(images) = lock(&self.inner.images).clone() {
+            status["images"] = images;
+        }
+    }
+
     fn tell_node_status(&self) {
         let ready = self.inner.ready.load(Ordering::Acquire);
         let (pressure, more) = (*lock(&self.inner.pressure), lock(&self.inner.condition).clone());
-        let status = self.inner.machine.status(ready, pressure, more.as_ref());
+        let mut status = self.inner.machine.status(ready, pressure, more.as_ref());
+        self.add_images(&mut status);
         self.tell(Up::NodeStatus(pb::NodeStatus { status_json: status.to_string().into() }));
     }
 
@@ -362,7 +380,8 @@ impl Link {
         let mut redial = inner.redial.subscribe();
         let (send, outgoing) = mpsc::channel(64);
         let (pressure, more) = (*lock(&inner.pressure), lock(&inner.condition).clone());
-        let object = inner.machine.object(inner.ready.load(Ordering::Acquire), pressure, more.as_ref());
+        let mut object = inner.machine.object(inner.ready.load(Ordering::Acquire), pressure, more.as_ref());
+        self.add_images(&mut object["status"]);
         let node = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         let all_behind = inner.behind.load(Ordering::Relaxed) >= 2 * self.servers().len();
         let revision = if all_behind { 0 } else { inner.tables.borrow().desired.revision };

@@ -49,16 +49,17 @@ fn text(pod: &Key, node: Option<&str>, outlooks: &[Outlook]) -> String {
     let scored = outlooks.iter().filter_map(|outlook| Some((outlook, outlook.score?)));
     for (place, (outlook, score)) in scored.enumerate() {
         if place == 0 {
-            text.push_str("The first column that differs decides; fewer is better, but for WISHES.\n");
-            let _ = writeln!(text, "{:width$}  WISHES  TAINTS  CROWDING  SIBLINGS  IN ZONE  LOAD    PODS", "NODE");
+            text.push_str("The first column that differs decides; fewer is better, but for WISHES and IMAGES.\n");
+            let _ =
+                writeln!(text, "{:width$}  WISHES  TAINTS  CROWDING  SIBLINGS  IN ZONE  LOAD    PODS  IMAGES", "NODE");
         }
-        let Score { wishes, soft_taints, crowding, siblings, neighbours, load, pods, .. } = score;
+        let Score { wishes, soft_taints, crowding, siblings, neighbours, load, pods, images, .. } = score;
         let load = format!("{}.{} %", load / 10, load % 10);
         let node = &outlook.node;
         let _ = writeln!(
             text,
-            "{node:width$}  {:<6}  {soft_taints:<6}  {crowding:<8}  {siblings:<8}  {neighbours:<7}  {load:<6}  {pods}",
-            wishes.0
+            "{node:width$}  {:<6}  {soft_taints:<6}  {crowding:<8}  {siblings:<8}  {neighbours:<7}  {load:<6}  {pods:<4}  {}",
+            wishes.0, images.0
         );
     }
     let refused: Vec<_> = outlooks.iter().filter(|outlook| outlook.score.is_none()).collect();
@@ -95,10 +96,10 @@ mod tests {
         cluster.unplace(&key).unwrap();
         let text = text(&key, Some("a"), &cluster.outlooks(&key).unwrap());
         let expect = "Pod d/p is on a. If it were placed now:\n\n\
-            The first column that differs decides; fewer is better, but for WISHES.\n\
-            NODE   WISHES  TAINTS  CROWDING  SIBLINGS  IN ZONE  LOAD    PODS\n\
-            b      0       0       0         0         0        12.5 %  0\n\
-            a      0       0       0         0         0        50.0 %  0\n\
+            The first column that differs decides; fewer is better, but for WISHES and IMAGES.\n\
+            NODE   WISHES  TAINTS  CROWDING  SIBLINGS  IN ZONE  LOAD    PODS  IMAGES\n\
+            b      0       0       0         0         0        12.5 %  0     0\n\
+            a      0       0       0         0         0        50.0 %  0     0\n\
             \n\
             NODE   WHY NOT\n\
             small  Insufficient cpu\n";

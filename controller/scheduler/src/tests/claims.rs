@@ -136,3 +136,17 @@ fn a_pod_that_waits_for_its_claim_goes_on_when_that_comes() {
     scheduler.update(&view, &[came]);
     assert_eq!(decide(&mut scheduler), ["p n2"]);
 }
+
+#[test]
+fn a_volume_is_reached_from_the_zones_of_its_labels() {
+    let zone = "topology.kubernetes.io/zone";
+    let check = |zones: &str, node: Value, expect: bool| {
+        let volume = serde_json::from_value(json!({"metadata": {"labels": {zone: zones}}})).unwrap();
+        let (terms, labels) = (skiff_view::claims::reach(&volume).unwrap(), serde_json::from_value(node).unwrap());
+        assert_eq!(terms.iter().any(|term| term.matches("n", &labels)), expect, "{zones} from {labels:?}");
+    };
+    check("a", json!({zone: "a"}), true);
+    check("a", json!({zone: "b"}), false);
+    check("a__b", json!({zone: "b"}), true);
+    check("a", json!({}), true);
+}

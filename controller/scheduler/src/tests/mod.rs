@@ -101,6 +101,22 @@ fn siblings_spread_over_the_zones() {
     assert_eq!(place(&nodes[..4], &pods(by_host)), ["n1", "n2", "n3", "n4"], "the pod says itself how");
 }
 
+#[test]
+fn of_equal_nodes_the_one_that_has_the_image() {
+    let check = |image: &str, megabytes: i64, expect: [&str; 2]| {
+        let mut nodes = three();
+        nodes[2]["status"]["images"] =
+            json!([{"names": ["docker.io/library/nginx:latest"], "sizeBytes": megabytes << 20}]);
+        let pods = ["p", "q"].map(|name| alone(name, "0", json!({"containers": [{"name": "c", "image": image}]})));
+        assert_eq!(place(&nodes, &pods), expect, "{image} of {megabytes} MB");
+        assert_eq!(place(&nodes, &pods[..1]), expect[..1], "{image} of {megabytes} MB, without an equal");
+    };
+    check("nginx", 70, ["n3", "n1"]);
+    check("docker.io/nginx:latest", 70, ["n3", "n1"]);
+    check("nginx:1", 70, ["n1", "n2"]);
+    check("nginx", 2, ["n1", "n2"]);
+}
+
 /// The pictures in docs/scheduling.md.
 #[test]
 fn what_each_strategy_does_to_a_row_of_nodes() {
