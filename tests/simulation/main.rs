@@ -11,6 +11,7 @@ mod daemons;
 mod invariants;
 mod jobs;
 mod leader;
+mod loads;
 mod members;
 mod nodes;
 mod objects;

@@ -4,7 +4,7 @@ use crate::members;
 use crate::order::{self, Wish};
 use crate::rng::Rng;
 use crate::world::World;
-use crate::{claims, clients, daemons, jobs, places};
+use crate::{claims, clients, daemons, jobs, loads, places};
 use std::collections::VecDeque;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,10 +23,13 @@ pub enum Play {
     Claims,
     /// Pods with rules about where they may be.
     Places,
+    /// An autoscaler, and pods that take the room of others.
+    Loads,
 }
 
 /// Each seed lives in all of these.
-pub const ALL: &[Play] = &[Play::Anything, Play::Members, Play::Jobs, Play::Daemons, Play::Claims, Play::Places];
+pub const ALL: &[Play] =
+    &[Play::Anything, Play::Members, Play::Jobs, Play::Daemons, Play::Claims, Play::Places, Play::Loads];
 
 impl Play {
     pub fn name(self) -> &'static str {
@@ -38,6 +41,7 @@ impl Play {
             Play::Daemons => "daemons",
             Play::Claims => "claims",
             Play::Places => "places",
+            Play::Loads => "loads",
         }
     }
 
@@ -73,6 +77,7 @@ pub async fn begin(world: &mut World) {
         Play::Daemons => daemons::begin(world).await,
         Play::Claims => claims::begin(world).await,
         Play::Places => places::begin(world).await,
+        Play::Loads => loads::begin(world).await,
         _ => clients::move_in(world).await,
     }
 }
@@ -84,6 +89,7 @@ pub async fn act(world: &mut World) {
         Play::Daemons => daemons::act(world).await,
         Play::Claims => claims::act(world).await,
         Play::Places => places::act(world).await,
+        Play::Loads => loads::act(world).await,
         _ => clients::act(world).await,
     }
 }

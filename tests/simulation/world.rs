@@ -5,6 +5,7 @@
 
 use crate::invariants::{Checks, Violation, shape};
 use crate::leader::{Leader, Pending};
+use crate::loads::{self, Loads};
 use crate::members::{self, Members};
 use crate::nodes::Nodes;
 use crate::order::{self, Wish};
@@ -16,7 +17,9 @@ use jiff::Timestamp;
 use skiff_api::object::{News, Resource};
 use skiff_apiserver::feed::Feed;
 use skiff_apiserver::node::NoNodes;
-use skiff_apiserver::{ApiServer, Cidr, Client, Clock, Config, Entropy, Outside, Select, TokenSigner, UserInfo};
+use skiff_apiserver::{
+    ApiServer, Cidr, Client, Clock, Config, Entropy, Outside, Select, TokenSigner, UsageSource, UserInfo,
+};
 use skiff_reconcile::Settings;
 use skiff_view::{Change, Key, View};
 use std::collections::{BTreeMap, VecDeque};
@@ -57,6 +60,8 @@ pub enum Event {
     Disk(Key),
     /// Heartbeats are judged.
     Judge,
+    /// Nodes tell what their pods use.
+    Measure,
     /// No more faults.
     Calm,
     /// Everything that waits is looked at.
@@ -99,6 +104,7 @@ pub struct World {
     pub favourites: [u64; 2],
     pub play: Play,
     pub members: Members,
+    pub loads: Loads,
     /// What is written by whom instead of clients who write anything.
     pub wishes: Vec<VecDeque<Wish>>,
     pub leader: Option<Leader>,
@@ -125,6 +131,9 @@ impl World {
         config.endpoints = vec![([192, 0, 2, 1], 6443).into()];
         // So few addresses that the same one is drawn again and again.
         config.service_cidr = Cidr { base: [10, 43, 0, 0].into(), bits: 28 };
+        let loads = Loads::default();
+        let usage = loads.usage.clone();
+        config.usage = Some(UsageSource(Arc::new(move || usage.lock().unwrap_or_else(|e| e.into_inner()).clone())));
         let store = skiff_store::Store::in_memory().await;
         let api = ApiServer::new(config, store, Arc::new(NoNodes)).unwrap_or_else(|e| panic!("{e:#}"));
         api.ready().await;
@@ -167,6 +176,7 @@ impl World {
             favourites,
             play,
             members: Members::default(),
+            loads,
             wishes,
             leader: None,
             epoch: 0,
@@ -287,6 +297,7 @@ impl World {
             Event::Disk(volume) => claims::disk(self, &volume).await?,
             Event::Trouble => Nodes::trouble(self).await,
             Event::Judge => Leader::judge(self),
+            Event::Measure => loads::measure(self),
             Event::Calm => self.calm().await,
             Event::Look => self.checks.waiting(&self.truth, self.now_ms)?,
         }
@@ -303,6 +314,7 @@ impl World {
         self.checks.calm();
         Nodes::calm(self).await;
         clients::leave(self).await;
+        loads::leave(self).await;
         Leader::begin(self);
     }
 
@@ -353,6 +365,7 @@ impl World {
             return Err(Violation::new(crate::invariants::SETTLES, detail));
         }
         members::complete(&self.truth)?;
+        loads::sized(self)?;
         self.checks.at_rest(&self.truth)
     }
 }

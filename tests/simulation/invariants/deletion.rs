@@ -23,6 +23,8 @@ pub struct Deletions {
     drives: BTreeMap<String, (bool, i64)>,
     silent: BTreeSet<String>,
     partitioned: bool,
+    /// When a pod with a priority was last seen without a node.
+    urgent_ms: Option<i64>,
     /// Pods that clients deleted or evicted.
     pub unwanted: BTreeSet<Key>,
 }
@@ -58,6 +60,9 @@ impl Deletions {
                 self.owned_ms.insert(new.uid.clone(), now_ms);
             }
         }
+        if before.pods.values().any(|pod| pod.spec.priority > Some(0) && bound_to(pod).is_none()) {
+            self.urgent_ms = Some(now_ms);
+        }
         match change.resource.plural.as_str() {
             "nodes" => self.judge(after, now_ms),
             "pods" => self.driven(before, after, &change.key, now_ms)?,
@@ -78,6 +83,10 @@ impl Deletions {
         let old =
             before.pods.get(key).filter(|p| !p.is_deleting() && p.disrupted.is_some() && !self.unwanted.contains(key));
         let Some(old) = old.filter(|_| after.pods.get(key).is_none_or(|p| p.is_deleting())) else { return Ok(()) };
+        // Or it makes room for one that is more important.
+        if self.urgent_ms.is_some_and(|waited| now_ms - waited <= PLAN_MS) && old.spec.priority <= Some(0) {
+            return Ok(());
+        }
         let node = bound_to(old).unwrap_or_default();
         match self.drives.get(node) {
             Some((false, since)) if now_ms - since > PLAN_MS => {

@@ -74,6 +74,7 @@ pub const ONE_VOLUME: &str = "a claim has one volume, and a volume one claim";
 pub const USED: &str = "a claim in use is not removed";
 pub const DATA: &str = "a volume stays as long as its claim";
 pub const REACHED: &str = "a pod runs where its volumes are";
+pub const SIZED: &str = "an autoscaler comes to as many pods as the work needs";
 pub const ORDER: &str = "what settles does not depend on the order of events";
 pub const NO_PANIC: &str = "no broken assertion";
 

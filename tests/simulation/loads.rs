@@ -1,0 +1,109 @@
+//! A Deployment whose work comes and goes, an autoscaler that sizes it, and urgent pods that take its room.
+
+use crate::clients::{self, kind};
+use crate::invariants::{SIZED, Violation, app, is_living};
+use crate::objects;
+use crate::order::NAMESPACE;
+use crate::world::{Event, World};
+use jiff::SignedDuration;
+use serde_json::json;
+use skiff_api::status::Status;
+use skiff_api::usage::{NodeUse, PodUse, Usage, Used};
+use skiff_apiserver::Select;
+use skiff_view::Key;
+use std::sync::{Arc, Mutex, PoisonError};
+
+const NAME: &str = "web";
+const MOST: u64 = 5;
+/// What a pod is to use, and what all of them together may have to: never within the tolerance of a whole number of pods. Thousandths of a core.
+const TARGET_MILLIS: u64 = 100;
+const WORK_MILLIS: [u64; 4] = [50, 170, 260, 900];
+const MEASURED_EVERY_MS: i64 = 5000;
+
+#[derive(Default)]
+pub struct Loads {
+    /// What the servers were told.
+    pub usage: Arc<Mutex<Usage>>,
+    /// None in worlds that have no such work.
+    work_millis: Option<u64>,
+}
+
+pub async fn begin(world: &mut World) {
+    let made = make(world).await;
+    clients::tell(world, "begins with", NAME, made).await;
+    world.loads.work_millis = world.rng.pick(&WORK_MILLIS);
+    world.after(0, Event::Measure);
+}
+
+async fn make(world: &mut World) -> Result<(), Status> {
+    clients::namespaced(world, NAMESPACE).await?;
+    let class = json!({"metadata": {"name": "urgent"}, "value": 1000});
+    world.admin.create(&kind("scheduling.k8s.io", "priorityclasses"), "", class).await?;
+    let mut deployment = objects::deployment(&mut world.rng, NAME, true);
+    deployment["spec"]["replicas"] = 3.into();
+    world.admin.create(&kind("apps", "deployments"), NAMESPACE, deployment).await?;
+    let target = json!({"type": "AverageValue", "averageValue": format!("{TARGET_MILLIS}m")});
+    let autoscaler = json!({"metadata": {"name": NAME}, "spec": {
+        "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": NAME}, "maxReplicas": MOST,
+        "metrics": [{"type": "Resource", "resource": {"name": "cpu", "target": target}}],
+        "behavior": {"scaleDown": {"stabilizationWindowSeconds": world.rng.below(60)}}}});
+    let autoscalers = skiff_api::kinds::by_resource("autoscaling", "v2", "horizontalpodautoscalers");
+    world.admin.create(&*autoscalers.ok_or_else(Status::no_such_resource)?, NAMESPACE, autoscaler).await.map(drop)
+}
+
+pub async fn act(world: &mut World) {
+    let (what, result) = match world.rng.below(100) {
+        0..15 => ("creates an urgent pod beside", urgent(world).await),
+        15..25 => ("deletes a pod of", clients::delete_pod(world).await),
+        _ => {
+            world.loads.work_millis = world.rng.pick(&WORK_MILLIS);
+            ("changes the work of", Ok(()))
+        }
+    };
+    clients::tell(world, what, NAME, result).await;
+}
+
+/// It needs a whole node.
+async fn urgent(world: &mut World) -> Result<(), Status> {
+    let requests = json!({"cpu": format!("{}m", crate::nodes::CPU_MILLIS)});
+    let pod = json!({"metadata": {"generateName": "urgent-", "labels": {"app": "urgent"}}, "spec": {"priorityClassName": "urgent",
+        "terminationGracePeriodSeconds": 10, "containers": [{"name": "c", "image": "i", "resources": {"requests": requests}}]}});
+    world.admin.create(&kind("", "pods"), NAMESPACE, pod).await.map(drop)
+}
+
+/// What was urgent is done.
+pub async fn leave(world: &mut World) {
+    if world.loads.work_millis.is_some() {
+        world.truth.pods.iter().filter(|(_, pod)| app(pod) == "urgent").for_each(|(key, _)| world.checks.deletes(key));
+        let urgent = Select::labels(NAMESPACE, "app=urgent");
+        let gone = world.admin.delete_collection(&kind("", "pods"), &urgent, &Default::default()).await;
+        clients::tell(world, "deletes what is urgent beside", NAME, gone).await;
+    }
+}
+
+/// The pods that serve share the work, and the servers hear of it.
+pub fn measure(world: &mut World) {
+    let serving = world.truth.pods.iter().filter(|(_, pod)| app(pod) == NAME && is_living(pod) && pod.is_ready());
+    let serving: Vec<_> = serving.collect();
+    let cpu_nano = world.loads.work_millis.unwrap_or(0) * 1_000_000 / serving.len().max(1) as u64;
+    let containers = || vec![("c".to_owned(), Used { cpu_nano, memory_bytes: 0 })];
+    let pods = serving.iter().map(|(key, pod)| PodUse {
+        key: Key::clone(key),
+        uid: pod.identity.uid.clone(),
+        containers: containers(),
+    });
+    let window = SignedDuration::from_millis(MEASURED_EVERY_MS);
+    let told = NodeUse { at: world.now(), window, used: Used::default(), pods: pods.collect() };
+    world.loads.usage.lock().unwrap_or_else(PoisonError::into_inner).tell("all", told);
+    world.after(MEASURED_EVERY_MS, Event::Measure);
+}
+
+/// At rest there are as many pods as the work needs.
+pub fn sized(world: &World) -> Result<(), Violation> {
+    let Some(work_millis) = world.loads.work_millis else { return Ok(()) };
+    let there = world.truth.pods.values().filter(|pod| app(pod) == NAME && is_living(pod)).count() as u64;
+    match there == work_millis.div_ceil(TARGET_MILLIS).min(MOST) {
+        true => Ok(()),
+        false => Err(Violation::new(SIZED, format!("{there} pods for work of {work_millis}m"))),
+    }
+}
