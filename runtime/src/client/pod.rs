@@ -147,6 +147,10 @@ impl Pod {
 
     async fn start(&self, spec: ContainerSpec, output: &[RawFd]) -> Result<i32> {
         check_name("container id", &spec.id)?;
+        if spec.security.seccomp_profile.is_some() && !self.shared.config.knows_profiles {
+            let why = "an earlier version made this pod, which knew no seccomp profiles; delete it and make it anew";
+            return Err(Error::Helper(why.into()));
+        }
         let request = self.prepare(spec)?;
         let id = request.spec.id.clone();
         let _turn = self.shared.runtime.turns.take().await;

@@ -102,7 +102,8 @@ impl Runtime {
             result => result.context(on("make", &dir))?,
         }
         let cgroup = self.inner.cgroup.child(&format!("pod-{}", spec.id));
-        let config = HelperConfig { spec, cgroup, helper_cgroup: self.inner.cgroup.child("helpers") };
+        let config =
+            HelperConfig { spec, cgroup, helper_cgroup: self.inner.cgroup.child("helpers"), knows_profiles: true };
         let made = self.launch(&dir, &config);
         if made.is_err() {
             let _ = config.cgroup.destroy();

@@ -53,7 +53,9 @@ pub fn container(
     // Lowering it below the host's own takes a capability that a nested host may lack; that only changes who is killed first.
     let _ = fs::write("/proc/self/oom_score_adj", spec.oom_score_adj.to_string());
     spec.rlimits.iter().try_for_each(set_rlimit)?;
-    mounts::enter_root(outer, pod, pod_dir, sandbox, filtered && sandbox.users.is_none())?;
+    // The filter does not bind who looks in through `/proc`: without the right to make device files, those of an image stay inert.
+    let makes_devices = identity::capabilities(&spec.security)?.contains(&caps::Capability::CAP_MKNOD);
+    mounts::enter_root(outer, pod, pod_dir, sandbox, filtered && makes_devices && sandbox.users.is_none())?;
     if let Some(users) = &sandbox.users {
         enter_users(users, &spec.security, &stdio)?;
         // A copy that belongs to the pod's users: they may add to it, and the kernel locks all that is there (mount_namespaces(7)).

@@ -57,6 +57,9 @@ pub struct HelperConfig {
     pub cgroup: Cgroup,
     /// Where helpers live.
     pub helper_cgroup: Cgroup,
+    /// False for a helper of an earlier version, which would pass over a container's own seccomp profile.
+    #[serde(default)]
+    pub knows_profiles: bool,
 }
 
 /// What identifies a helper, beyond its socket.

@@ -214,10 +214,7 @@ impl Repository {
             self.send(request).await
         };
         let mut response = ask().await?;
-        // Who only keeps the registry's layers has no say in where its password goes.
-        let is_own = response.url().origin() == self.base.origin();
-        if is_own && response.status() == StatusCode::UNAUTHORIZED && response.headers().contains_key(WWW_AUTHENTICATE)
-        {
+        if response.status() == StatusCode::UNAUTHORIZED && response.headers().contains_key(WWW_AUTHENTICATE) {
             self.answer_challenge(&response).await?;
             response = ask().await?;
         }
@@ -227,7 +224,8 @@ impl Repository {
     async fn answer_challenge(&self, response: &Response) -> Result<(), Fault> {
         let challenges = response.headers().get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
         let challenges: Vec<&str> = challenges.collect();
-        if challenges.is_empty() {
+        // Whom the registry only leads to has no say in where its password goes.
+        if challenges.is_empty() || response.url().origin() != self.base.origin() {
             return Ok(());
         }
         let bearer = challenges.iter().find_map(|text| Challenge::read(text));

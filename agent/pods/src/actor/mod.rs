@@ -120,6 +120,8 @@ pub struct Actor {
     /// When files want to be written again for their tokens.
     renew_ms: u64,
     refreshing: bool,
+    /// The files that are being written are those of a sandbox that has gone.
+    refreshing_in_vain: bool,
     sandbox_backoff: Backoff,
     files_backoff: Backoff,
     /// The pod was over before this agent ever saw it: its status is not ours to write.
@@ -164,6 +166,7 @@ impl Actor {
             resize_retry_ms: 0,
             renew_ms: u64::MAX,
             refreshing: false,
+            refreshing_in_vain: false,
             sandbox_backoff: Backoff::default(),
             files_backoff: Backoff::default(),
             quiet: over,

@@ -151,6 +151,7 @@ impl Actor {
     fn torn_down(&mut self) {
         self.observed.sandbox = Sandbox::None;
         self.observed.volumes = Volumes::None;
+        self.refreshing_in_vain = self.refreshing;
         self.renew_ms = u64::MAX;
         self.observed.ip = None;
         if self.observed.end.is_some() || self.pod().metadata.deletion_timestamp.is_some() {
@@ -168,8 +169,10 @@ impl Actor {
 
     async fn files_written(&mut self, first: bool, result: Result<u64, String>, now: u64) {
         self.refreshing = false;
+        let in_vain = std::mem::take(&mut self.refreshing_in_vain);
         match result {
-            // The sandbox went meanwhile, and the files with it.
+            // The sandbox went meanwhile, and the files with it. Another may have waited for its own.
+            _ if in_vain => self.observed.volumes = Volumes::None,
             _ if self.made.is_none() || (first && self.observed.volumes != Volumes::Preparing) => {}
             Ok(renew_ms) => {
                 self.renew_ms = renew_ms;

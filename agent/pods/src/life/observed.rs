@@ -128,6 +128,9 @@ pub struct ContainerObserved {
     /// It was stopped for another instance, which follows at once whatever the restart policy says.
     #[serde(default)]
     pub replaced: bool,
+    /// It had ended for good when the pod began again.
+    #[serde(default)]
+    pub left_behind: bool,
     /// Between restarts.
     pub backoff: Backoff,
     /// Between attempts to get its image.

@@ -173,7 +173,10 @@ pub fn initialized(spec: &PodSpec, observed: &Observed) -> bool {
 /// A main container has run in this sandbox: init is behind the pod, whatever sidecars do now.
 fn main_began(spec: &PodSpec, observed: &Observed) -> bool {
     spec.containers.iter().any(|container| {
-        observed.containers.get(&container.name).is_some_and(|seen| !matches!(&seen.stage, Stage::Waiting { .. }))
+        observed
+            .containers
+            .get(&container.name)
+            .is_some_and(|seen| !seen.left_behind && !matches!(&seen.stage, Stage::Waiting { .. }))
     })
 }
 

@@ -44,7 +44,8 @@ pub fn start_over(spec: &PodSpec, observed: &mut Observed, now_ms: u64) {
         if next == Next::RestartAll {
             seen.backoff.attempt(now_ms);
         }
-        if all || init || next == Next::Restart {
+        seen.left_behind = !(all || init || next == Next::Restart);
+        if !seen.left_behind {
             seen.last = Some(exit);
             seen.attempt += 1;
             seen.restarts += 1;

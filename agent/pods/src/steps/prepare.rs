@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 use skiff_runtime::{Make, Pod as RuntimePod, private};
 
 use crate::context::{Context, now_ms};
+use crate::desired::Desired;
 use crate::life::lease;
 use crate::spec::admit;
 use crate::spec::fields::Situation;
@@ -120,7 +121,7 @@ pub async fn files(
         let own = paths.volumes();
         let at = ctx.places(&own, &desired);
         write_volumes(&sources, &made, at)?;
-        if first { give_volumes(&pod, at) } else { Ok(()) }
+        if first { give_volumes(&pod, &desired, at) } else { Ok(()) }
     });
     written.await.map_err(|error| format!("writing files ended: {error}"))??;
     Ok(renew_ms)
@@ -168,13 +169,17 @@ fn write_volumes(sources: &Sources<'_>, made: &RuntimePod, at: Places<'_>) -> Re
     written.into_iter().collect()
 }
 
-/// Once only: a program that runs may take the group's rights away again, and insist on that.
-fn give_volumes(pod: &Pod, at: Places<'_>) -> Result<(), String> {
+/// Once only, and not under another pod: a program that runs may take the group's rights away again, and insist on that.
+fn give_volumes(pod: &Pod, level: &Desired, at: Places<'_>) -> Result<(), String> {
     let Some(group) = fs_group(pod) else { return Ok(()) };
     let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let policy = context.and_then(|context| context.fs_group_change_policy.as_deref());
     let lasts = |place: &Place| matches!(place.content, Content::Kept | Content::Local(_)) && !place.read_only;
-    volumes::places(pod, at)?.into_iter().filter(lasts).try_for_each(|place| {
+    let runs = |other: &&Arc<Pod>| other.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
+    let others = level.pods.values().filter(runs).filter(|other| other.metadata.uid != pod.metadata.uid);
+    let in_use: Vec<Place> = others.flat_map(|other| volumes::places(other, at).unwrap_or_default()).collect();
+    let is_free = |place: &Place| !in_use.iter().any(|used| used.path == place.path);
+    volumes::places(pod, at)?.into_iter().filter(lasts).filter(is_free).try_for_each(|place| {
         let told =
             |error| format!("MountVolume.SetUp failed for volume {:?} : give it to the fsGroup: {error}", place.name);
         give(&place.path, group, policy).map_err(told)

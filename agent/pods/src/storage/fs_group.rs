@@ -36,7 +36,9 @@ fn change(gid: u32, mode: u32, group: u32) -> Option<u32> {
 
 fn walk(file: &File, group: u32, depth: usize) -> io::Result<()> {
     if depth > DEPTH_MAX {
-        return Err(io::Error::other(format!("it has directories that are more than {DEPTH_MAX} deep")));
+        // Whoever can put an archive there would otherwise keep every later pod from starting.
+        tracing::warn!("files more than {DEPTH_MAX} directories deep in a volume are not given to the fsGroup");
+        return Ok(());
     }
     let (found, path) = (file.metadata()?, fd_path(file));
     if found.is_dir() {
