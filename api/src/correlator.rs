@@ -33,7 +33,7 @@ pub struct About {
 
 /// An event as it is to be written.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Told {
+pub struct Correlated {
     /// The event's own name: the same as long as it is the same event.
     pub name: String,
     pub message: String,
@@ -75,7 +75,7 @@ pub struct Correlator {
 
 impl Correlator {
     /// What to write, at a time in milliseconds since 1970; nothing when the object floods.
-    pub fn take(&mut self, about: About, mut message: String, now_ms: u64) -> Option<Told> {
+    pub fn take(&mut self, about: About, mut message: String, now_ms: u64) -> Option<Correlated> {
         cut(&mut message, MESSAGE_BYTES_MAX);
         let group = self.groups.entry(about.clone()).or_default();
         if now_ms.saturating_sub(group.last_ms) > GROUP_MS {
@@ -99,7 +99,7 @@ impl Correlator {
             message.insert_str(0, "(combined from similar events): ");
             cut(&mut message, MESSAGE_BYTES_MAX);
         }
-        let told = Told { name: series.name.clone(), message, count: series.count, first_ms: series.first_ms };
+        let told = Correlated { name: series.name.clone(), message, count: series.count, first_ms: series.first_ms };
         let passes = self.passes(&uid, now_ms);
         self.forget();
         passes.then_some(told)
@@ -149,7 +149,7 @@ fn cut(text: &mut String, bytes_max: usize) {
 mod tests {
     use super::*;
 
-    fn take(events: &mut Correlator, uid: &str, reason: &str, message: &str, now_ms: u64) -> Option<Told> {
+    fn take(events: &mut Correlator, uid: &str, reason: &str, message: &str, now_ms: u64) -> Option<Correlated> {
         let about = About {
             uid: uid.into(),
             name: "p".into(),

@@ -263,6 +263,28 @@ mod tests {
     }
 
     #[test]
+    fn pods_are_in_the_scopes_that_describe_them() {
+        let check = |spec: Value, expect: &[&str]| {
+            let all = [
+                "Terminating",
+                "NotTerminating",
+                "BestEffort",
+                "NotBestEffort",
+                "PriorityClass",
+                "CrossNamespacePodAffinity",
+            ];
+            let found = all.into_iter().filter(|scope| pod_in_scope(&json!({"spec": spec}), scope, "Exists", &[]));
+            assert_eq!(found.collect::<Vec<_>>(), expect, "{spec}");
+        };
+        let near = |term: Value| json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
+        check(json!({"activeDeadlineSeconds": 5}), &["Terminating", "BestEffort"]);
+        check(json!({"containers": [{"resources": {"requests": {"cpu": "1"}}}]}), &["NotTerminating", "NotBestEffort"]);
+        check(json!({"priorityClassName": "high"}), &["NotTerminating", "BestEffort", "PriorityClass"]);
+        check(near(json!({"topologyKey": "k"})), &["NotTerminating", "BestEffort"]);
+        check(near(json!({"namespaces": ["other"]})), &["NotTerminating", "BestEffort", "CrossNamespacePodAffinity"]);
+    }
+
+    #[test]
     fn claims_are_in_the_scope_of_their_classes() {
         let claim = |spec: &str, current: &str| json!({"spec": {"volumeAttributesClassName": spec}, "status": {"currentVolumeAttributesClassName": current}});
         let check = |claim: &Value, operator: &str, values: &[&str], expect: bool| {

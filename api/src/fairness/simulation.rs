@@ -18,7 +18,7 @@ struct Client {
 }
 
 #[derive(Default, Debug)]
-struct Told {
+struct Tally {
     answered: u64,
     refused: u64,
     waited_max: u64,
@@ -31,11 +31,11 @@ enum Event {
 }
 
 /// Runs the clients for so long, and gives what each met with. Never may more be under way than there are seats.
-fn run(limits: &[Limits], clients: &[Client], until: u64) -> Vec<Told> {
+fn run(limits: &[Limits], clients: &[Client], until: u64) -> Vec<Tally> {
     let mut seats: Seats<(usize, u64)> = Seats::default();
     seats.configure(limits.iter().enumerate().map(|(at, limits)| (at.to_string(), *limits)).collect());
     let all: u32 = limits.iter().map(|limits| limits.nominal).sum();
-    let mut told: Vec<Told> = clients.iter().map(|_| Told::default()).collect();
+    let mut told: Vec<Tally> = clients.iter().map(|_| Tally::default()).collect();
     let mut events = BinaryHeap::new();
     for (at, client) in clients.iter().enumerate() {
         (0..client.at_once).for_each(|_| events.push(Reverse((0, Event::Asks(at)))));

@@ -1,7 +1,7 @@
 //! Events, as the control plane writes them.
 
 use serde_json::{Value, json};
-use skiff_api::correlator::{About, Correlator, Told};
+use skiff_api::correlator::{About, Correlated, Correlator};
 use skiff_api::meta::format_time;
 use skiff_api::{kinds, meta};
 use skiff_apiserver::{Client, PatchType};
@@ -38,11 +38,16 @@ impl Recorder {
 /// Writes an event that stands for its words: there is one of it.
 pub async fn record_once(client: &Client, note: &EventNote, source: &str) {
     let first_ms = u64::try_from(client.outside().now().as_millisecond()).unwrap_or(0);
-    write(client, note, source, Told { name: note.standing_name(), message: note.message.clone(), count: 1, first_ms })
-        .await;
+    write(
+        client,
+        note,
+        source,
+        Correlated { name: note.standing_name(), message: note.message.clone(), count: 1, first_ms },
+    )
+    .await;
 }
 
-async fn write(client: &Client, note: &EventNote, source: &str, told: Told) {
+async fn write(client: &Client, note: &EventNote, source: &str, told: Correlated) {
     let now = format_time(client.outside().now());
     let namespace = if note.key.namespace.is_empty() { "default" } else { &note.key.namespace };
     let first = jiff::Timestamp::from_millisecond(i64::try_from(told.first_ms).unwrap_or(0)).map(format_time);

@@ -289,6 +289,20 @@ fn a_policy_says_what_a_failure_means() {
 }
 
 #[test]
+fn an_index_is_given_up_at_once_and_with_too_many_the_job() {
+    let with = |most: i32, code: i32| {
+        let rule = json!({"action": "FailIndex", "onExitCodes": {"operator": "In", "values": [42]}});
+        let spec = json!({"completionMode": "Indexed", "completions": 2, "backoffLimitPerIndex": 5, "backoffLimit": i32::MAX,
+            "maxFailedIndexes": most, "podFailurePolicy": {"rules": [rule]}});
+        vec![job(spec, json!({})), nth(0, "Failed", ended(20, code))]
+    };
+    let listed = "uncountedTerminatedPods={failed:[p0]}";
+    is("another code", with(1, 1), &["create j-0-", "failedIndexes="]);
+    is("this code", with(1, 42), &["create j-1-", "failedIndexes=0", listed]);
+    is("one too many", with(0, 42), &["FailureTarget=True MaxFailedIndexesExceeded", "failedIndexes=0", listed]);
+}
+
+#[test]
 fn a_suspended_job_has_no_pods_and_none_failed() {
     let suspended = |status: Value| job(json!({"suspend": true}), status);
     is("it makes none", vec![suspended(json!({}))], &["Suspended=True JobSuspended"]);
