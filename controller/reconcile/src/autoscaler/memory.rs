@@ -1,7 +1,7 @@
 //! What an autoscaler remembers from one look to the next: what was recommended, and by how much it has scaled. It stands in an annotation of its own, so that another leader
 //! goes on where the last one was.
 //!
-//! Nothing recommended is remembered as long as that is what there is: an idle workload's autoscaler is not written.
+//! Nothing recommended is remembered as long as it comes to what there is, within the autoscaler's bounds: an idle workload's autoscaler is not written.
 
 use super::behavior::{self, Way};
 use jiff::Timestamp;
@@ -59,7 +59,8 @@ impl Memory {
             later().any(|r| r >= all[n].1) && later().any(|r| r <= all[n].1)
         };
         self.recommended = (0..all.len()).filter(|n| !is_outdone(*n)).map(|n| all[n]).collect();
-        if self.recommended.iter().all(|(_, r)| *r == replicas) {
+        let allowed = |r: i32| r.min(spec.max_replicas).max(spec.min_replicas.unwrap_or(1));
+        if self.recommended.iter().all(|(_, r)| allowed(*r) == replicas) {
             self.recommended.clear();
         }
     }

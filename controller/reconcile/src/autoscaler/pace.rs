@@ -42,7 +42,7 @@ impl Pace<'_> {
     /// The least change that was recommended within the window of its direction.
     fn steady(&self, asked: i32, memory: &mut Memory) -> i32 {
         let now = self.now.as_second();
-        if memory.recommended.is_empty() {
+        if memory.recommended.is_empty() && asked.min(self.most).max(self.least) != self.current {
             // Until now, what there is was right.
             memory.recommended.push((now, self.current));
         }
