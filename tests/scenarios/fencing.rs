@@ -37,8 +37,10 @@ pub fn one_at_a_time(local: &Local) -> anyhow::Result<()> {
             let path = format!("/api/v1/nodes/{harmed}");
             until("the node is Ready", || async { Ok(is_ready(&cluster.api.get(&path).await?)) }).await?;
         }
-        let writers = takes_turns(&std::fs::read_to_string(folder.join("ledger"))?)?;
-        ensure!(writers == HARMS.len() + 1, "{writers} have written");
+        helper_alone(&cluster.api).await?;
+        let writers = || takes_turns(&std::fs::read_to_string(folder.join("ledger"))?);
+        until("the last one writes", || async { Ok(writers()? > HARMS.len() + 1) }).await?;
+        ensure!(writers()? == HARMS.len() + 2, "{} have written", writers()?);
         cluster.api.delete(&format!("{SETS}/ledger"), &json!({})).await?;
         until("the pod is gone", || async { Ok(pods::labelled(&cluster.api, "ledger").await?.is_empty()) }).await
     })
@@ -77,6 +79,18 @@ const HARMS: [(&str, Harm); 3] = [
         })
     }),
 ];
+
+/// The node is well, so nothing is moved. But a helper that is stopped takes no renewal: the pod ends with its lease, and has a successor when the helper goes on.
+async fn helper_alone(api: &Api) -> anyhow::Result<()> {
+    let uid = text_of(&api.get(POD).await?, "/metadata/uid").to_owned();
+    let helper = helper_of(&uid).context("the pod's helper")?;
+    kill(helper, Signal::SIGSTOP)?;
+    let ended = until("the pod of a stopped helper ends", || async { Ok(helper_of(&uid).is_none()) }).await;
+    kill(helper, Signal::SIGCONT)?;
+    ended?;
+    let follows = |pod: &Value| is_ready(pod) && text_of(pod, "/metadata/uid") != uid;
+    until("another serves", || async { Ok(pods::labelled(api, "ledger").await?.iter().any(follows)) }).await
+}
 
 /// Waits until the pod is Ready on another node than this one; which.
 async fn serves_after(api: &Api, node: &str) -> anyhow::Result<String> {
