@@ -41,6 +41,8 @@ const RETRY_MAX: Duration = Duration::from_millis(500);
 const UP_MIN: Duration = Duration::from_secs(3);
 /// gRPC's limit on one message; an entry is far smaller.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// Nothing more joins what is sent together once it has so many bytes. All that waits for a member that is far behind would be beyond gRPC's limit, at every attempt.
+const BATCH_BYTES: usize = 4 << 20;
 
 /// Members of the group that are dialled. Cheap to clone.
 #[derive(Clone)]
@@ -190,6 +192,18 @@ fn why(status: &tonic::Status) -> String {
     text
 }
 
+/// The first of what waits, as many as go together; the others are not touched.
+fn batch(mut waiting: impl Iterator<Item = bytes::Bytes>) -> Vec<bytes::Bytes> {
+    let (mut taken, mut bytes) = (Vec::new(), 0);
+    while bytes < BATCH_BYTES
+        && let Some(next) = waiting.next()
+    {
+        bytes += next.len();
+        taken.push(next);
+    }
+    taken
+}
+
 /// Keeps a stream of messages to one peer open until the transport forgets the peer.
 async fn send_messages(
     to: MemberId,
@@ -210,12 +224,9 @@ async fn send_messages(
         let mut next = Some(first);
         let pump = async {
             while let Some(message) = next {
-                let mut item = pb::RaftMessages { from, cluster_id, messages: vec![message.encode_to_vec().into()] };
-                while item.messages.len() < 256
-                    && let Ok(more) = messages.try_recv()
-                {
-                    item.messages.push(more.encode_to_vec().into());
-                }
+                let waiting = std::iter::once(message).chain(std::iter::from_fn(|| messages.try_recv().ok())).take(256);
+                let encoded = batch(waiting.map(|message| message.encode_to_vec().into()));
+                let item = pb::RaftMessages { from, cluster_id, messages: encoded };
                 if stream.send(item).await.is_err() {
                     return;
                 }
@@ -380,10 +391,16 @@ pub async fn carry(shared: Arc<Shared>, transport: Transport, mut stopped: watch
 /// Hands commands to the leader; whether it took them. Their outcomes come through the log.
 async fn forward(channel: Option<Channel>, proposals: &[Arc<crate::command::Proposal>]) -> bool {
     let Some(channel) = channel else { return false };
-    let commands = proposals.iter().map(|p| p.encoded.clone()).collect();
-    let mut client = client(channel);
-    let call = client.forward(pb::Forwarded { commands });
-    matches!(tokio::time::timeout(ATTEMPT, call).await, Ok(Ok(answer)) if answer.get_ref().accepted)
+    let (mut client, mut left) = (client(channel), proposals);
+    while !left.is_empty() {
+        let commands = batch(left.iter().map(|p| p.encoded.clone()));
+        left = &left[commands.len()..];
+        let call = client.forward(pb::Forwarded { commands });
+        if !matches!(tokio::time::timeout(ATTEMPT, call).await, Ok(Ok(answer)) if answer.get_ref().accepted) {
+            return false;
+        }
+    }
+    true
 }
 
 /// Asks a member of a running group to take this one in; follows it to the leader. Gives the group's id, its members, and
@@ -435,4 +452,24 @@ pub async fn join(
     }
     let (code, problem) = (MemberCode::Undecided, format!("could not join the store: {problem}"));
     Err(crate::error::Error::Member { id: member.id, code, problem })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_backlog_goes_in_parts_that_grpc_takes() {
+        let check = |count: usize, bytes: usize, expect: usize| {
+            let mut waiting = std::iter::repeat_n(bytes::Bytes::from(vec![0; bytes]), count);
+            assert_eq!(
+                (batch(&mut waiting).len(), waiting.len()),
+                (expect, count - expect),
+                "{count} of {bytes} bytes"
+            );
+        };
+        check(256, 100, 256);
+        check(256, 1 << 20, 4);
+        check(2, 10 << 20, 1);
+    }
 }
