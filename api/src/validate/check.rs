@@ -37,6 +37,15 @@ impl From<&Path> for String {
 
 pub(crate) type Errors = Vec<FieldError>;
 
+/// A fault of an item that is told with its whole list. Only among an object's first faults: a copy of the list for each of its items would fill any memory.
+pub(crate) fn invalid_among(errs: &mut Errors, path: &Path, list: &[Value], detail: impl Into<String>) {
+    const FIRST: usize = 16;
+    errs.push(match errs.len() < FIRST {
+        true => FieldError::invalid(path, list, detail),
+        false => FieldError::invalid_unshown(path, detail),
+    });
+}
+
 /// The string at a member, empty when absent.
 pub(crate) fn text<'a>(obj: &'a Value, key: &str) -> &'a str {
     meta::at(obj, &[key]).and_then(Value::as_str).unwrap_or("")

@@ -12,7 +12,7 @@ use crate::meta::{self, names};
 use crate::quantity::Quantity;
 use serde_json::Value;
 use std::cmp::Ordering;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 /// The bounds of a token's life that a driver asks for, seconds.
 const TOKEN_SECONDS: std::ops::RangeInclusive<i64> = 600..=1 << 32;
@@ -72,9 +72,10 @@ pub(crate) fn node(errs: &mut Errors, object: &Value) {
             errs.push(FieldError::duplicate(at.child("name"), name));
         }
         let keys: Vec<&str> = list(one, "topologyKeys").iter().map(|key| key.as_str().unwrap_or_default()).collect();
-        for (j, key) in keys.iter().enumerate() {
+        let mut seen = HashSet::new();
+        for key in &keys {
             let at = at.child("topologyKeys");
-            if keys[..j].contains(key) {
+            if !seen.insert(key) {
                 errs.push(FieldError::duplicate(&at, *key));
             }
             invalid_all(errs, &at, *key, names::qualified_name(key));
@@ -90,9 +91,9 @@ pub(crate) fn node_change(errs: &mut Errors, new: &Value, old: &Value) {
         driver
     };
     let ((new, at), (old, _)) = (spec(new), spec(old));
+    let old: HashMap<_, _> = list(old, "drivers").iter().map(|driver| (text(driver, "name"), fixed(driver))).collect();
     for driver in list(new, "drivers") {
-        let before = list(old, "drivers").iter().find(|before| before["name"] == driver["name"]);
-        if before.is_some_and(|before| fixed(before) != fixed(driver)) {
+        if old.get(text(driver, "name")).is_some_and(|before| *before != fixed(driver)) {
             errs.push(FieldError::invalid(at.child("drivers"), driver.clone(), IMMUTABLE));
         }
     }

@@ -1,6 +1,6 @@
 //! `metadata`: names, labels, annotations, owners, finalizers, and what of them never changes.
 
-use super::check::{Errors, IMMUTABLE, NEGATIVE, Path, flag, invalid_all, text};
+use super::check::{Errors, IMMUTABLE, NEGATIVE, Path, flag, invalid_all, invalid_among, text};
 use super::error::FieldError;
 use crate::meta::{self, names};
 use serde_json::{Map, Value};
@@ -141,7 +141,7 @@ fn owners(errs: &mut Errors, obj: &Value, path: &Path) {
                     let detail = format!(
                         "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {name}"
                     );
-                    errs.push(FieldError::invalid(path, Value::Array(all.to_vec()), detail));
+                    invalid_among(errs, path, all, detail);
                 }
                 None => controller = Some(name),
             }

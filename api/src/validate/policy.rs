@@ -1,8 +1,8 @@
 //! Budgets, quotas and limits.
 
 use super::check::{
-    Errors, IMMUTABLE, NEGATIVE, Path, int_or_percent, invalid_all, list, non_negative, not_more_than_100_percent,
-    shown, some, text,
+    Errors, IMMUTABLE, NEGATIVE, Path, int_or_percent, invalid_all, invalid_among, list, non_negative,
+    not_more_than_100_percent, shown, some, text,
 };
 use super::error::FieldError;
 use super::selectors::label_selector;
@@ -112,7 +112,7 @@ pub(crate) fn quota(errs: &mut Errors, obj: &Value) {
 }
 
 fn scopes(errs: &mut Errors, spec: &Value, resources: &[&str], path: &Path) {
-    let shown_scopes = || shown(spec, "scopes");
+    let resources: Vec<_> = resources.iter().filter(|resource| QUOTA_NAMES.contains(resource)).collect();
     let at = path.child("scopes");
     let all: Vec<&str> = list(spec, "scopes").iter().filter_map(Value::as_str).collect();
     let known = [
@@ -126,17 +126,17 @@ fn scopes(errs: &mut Errors, spec: &Value, resources: &[&str], path: &Path) {
     ];
     for scope in &all {
         if !known.contains(scope) {
-            errs.push(FieldError::invalid(&at, shown_scopes(), "unsupported scope"));
+            invalid_among(errs, &at, list(spec, "scopes"), "unsupported scope");
         }
-        for resource in resources {
-            if QUOTA_NAMES.contains(resource) && !scope_fits(scope, resource) {
-                errs.push(FieldError::invalid(&at, shown_scopes(), "unsupported scope applied to resource"));
+        for resource in &resources {
+            if !scope_fits(scope, resource) {
+                invalid_among(errs, &at, list(spec, "scopes"), "unsupported scope applied to resource");
             }
         }
     }
     for (one, other) in [("BestEffort", "NotBestEffort"), ("Terminating", "NotTerminating")] {
         if all.contains(&one) && all.contains(&other) {
-            errs.push(FieldError::invalid(&at, shown_scopes(), "conflicting scopes"));
+            invalid_among(errs, &at, list(spec, "scopes"), "conflicting scopes");
         }
     }
     let at = path.child("scopeSelector").child("matchExpressions");

@@ -5,7 +5,7 @@ use crate::validate::check::{Errors, Path, int, invalid_all, list, one_of_if_set
 use crate::validate::error::FieldError;
 use crate::validate::selectors::{label_selector, node_selector, node_selector_term};
 use serde_json::Value;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
@@ -135,13 +135,15 @@ pub(crate) fn gates(errs: &mut Errors, spec: &Value, path: &Path) {
 
 pub(crate) fn spread(errs: &mut Errors, spec: &Value, path: &Path) {
     let all = list(spec, "topologySpreadConstraints");
+    let pair = |constraint| (text(constraint, "topologyKey"), text(constraint, "whenUnsatisfiable"));
+    let last: HashMap<_, usize> = all.iter().map(pair).zip(0..).collect();
     for (i, constraint) in all.iter().enumerate() {
         let at = path.index(i);
         let skew = int(constraint, "maxSkew").unwrap_or(0);
         if skew <= 0 {
             errs.push(FieldError::invalid(at.child("maxSkew"), skew, "must be greater than zero"));
         }
-        let (key, mode) = (text(constraint, "topologyKey"), text(constraint, "whenUnsatisfiable"));
+        let (key, mode) = pair(constraint);
         if key.is_empty() {
             errs.push(FieldError::required(at.child("topologyKey"), "can not be empty"));
         } else {
@@ -154,8 +156,7 @@ pub(crate) fn spread(errs: &mut Errors, spec: &Value, path: &Path) {
             &at,
             &["DoNotSchedule", "ScheduleAnyway"],
         );
-        let same = |other: &Value| text(other, "topologyKey") == key && text(other, "whenUnsatisfiable") == mode;
-        if all[i + 1..].iter().any(same) {
+        if last.get(&(key, mode)) != Some(&i) {
             let at = at.child("{topologyKey, whenUnsatisfiable}");
             errs.push(FieldError::duplicate(at, format!("{{{key}, {mode}}}")));
         }

@@ -10,7 +10,7 @@ use crate::validate::error::FieldError;
 use crate::validate::{sources, storage};
 use serde_json::Value;
 use std::cmp::Ordering;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 /// The sources in the order they are looked at: of two, the later one is the one too many.
 const SOURCES: [&str; 30] = [
@@ -161,7 +161,7 @@ fn downward_item(errs: &mut Errors, item: &Value, at: &Path) {
 
 fn projected(errs: &mut Errors, source: &Value, path: &Path) {
     mode(errs, source, "defaultMode", path);
-    let mut paths: Vec<String> = Vec::new();
+    let mut paths = HashSet::new();
     for (i, part) in list(source, "sources").iter().enumerate() {
         let at = path.child("sources").index(i);
         let mut found = 0;
@@ -179,10 +179,8 @@ fn projected(errs: &mut Errors, source: &Value, path: &Path) {
                 if target.is_empty() {
                     return;
                 }
-                if paths.iter().any(|p| p == target) {
+                if !paths.insert(target.to_string()) {
                     errs.push(FieldError::invalid(path, who, "conflicting duplicate paths"));
-                } else {
-                    paths.push(target.to_string());
                 }
             };
             match kind {
