@@ -57,7 +57,12 @@ impl Api {
         let text = std::fs::read_to_string(path).with_context(|| {
             format!("reading the kubeconfig {} (set KUBECONFIG, or start a cluster with `skiff up`)", path.display())
         })?;
-        let config: Value = serde_yaml::from_str(&text).with_context(|| format!("{} is not YAML", path.display()))?;
+        Api::from_text(&text, path)
+    }
+
+    /// The same, of its text; errors call it `path`.
+    pub fn from_text(text: &str, path: &Path) -> anyhow::Result<Api> {
+        let config: Value = serde_yaml::from_str(text).with_context(|| format!("{} is not YAML", path.display()))?;
         let named = |list: &str, name: &Value, what: &str| {
             let found = config[list].as_array().into_iter().flatten().find(|e| &e["name"] == name);
             found.map(|e| e[what].clone()).with_context(|| format!("{}: no {what} named {name}", path.display()))

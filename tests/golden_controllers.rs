@@ -21,6 +21,18 @@ use std::sync::Arc;
 
 /// Of all steps, the least that must be answered as recorded, in percent.
 const EXPECTED_PERCENT: usize = 90;
+/// The scenarios that do not pass whole, and why. Every other must.
+const DIFFERING: &[(&str, &str)] = &[
+    ("auth/bootstrap-roles", "there are roles for metrics and for the registry, which are built in"),
+    (
+        "controllers/deployment-scale-and-pause",
+        "a Deployment that is being deleted shows the generation before as observed",
+    ),
+    ("controllers/statefulset", "why a pod waits for its claim ends with what preemption found, not with `not found`"),
+    ("controllers/quota", "a quota's version is another one than the recording binds"),
+    ("controllers/scheduling", "events do not name their object's version; the words on claims, as for StatefulSets"),
+    ("controllers/nodes", "the taints of a node that is cordoned and not ready are written in another order"),
+];
 const TOKENS: &str = "golden-admin,admin,admin-uid,\"system:masters\"\n\
                       golden-alice,alice,alice-uid,\"devs\"\n\
                       golden-bob,bob,bob-uid\n";
@@ -45,7 +57,14 @@ fn recorded_control_plane() {
 async fn run(folder: &Path) -> anyhow::Result<(usize, usize)> {
     let address = start().await?;
     let (steps, scenarios) = score::score(address, folder, "controllers").await?;
-    println!("{} of {} scenarios passed whole", scenarios.0.len(), scenarios.1.len());
+    let mut unexplained = &scenarios.1 - &scenarios.0;
+    unexplained.retain(|name| DIFFERING.iter().all(|(known, _)| known != name));
+    // A recording is one outcome of a race between its client and the controllers: what is wrong differs each time.
+    if !unexplained.is_empty() {
+        let (_, (passed, _)) = score::score(start().await?, folder, "controllers").await?;
+        unexplained = &unexplained - &passed;
+    }
+    anyhow::ensure!(unexplained.is_empty(), "neither passing nor explained: {unexplained:?}");
     Ok(steps)
 }
 

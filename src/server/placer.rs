@@ -216,3 +216,80 @@ async fn write(leading: &Leading, client: &Client, decision: &Decision) -> Resul
     leading.events.record(client, &note, "default-scheduler").await;
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::Value;
+    use skiff_apiserver::node::NoNodes;
+    use skiff_apiserver::{ApiServer, Config, TokenSigner};
+
+    /// A leader whose cluster has the pods `urgent` and `victim`; their uids.
+    async fn leader() -> (Leading, [String; 2]) {
+        let config = Config::new(Arc::new(TokenSigner::generate("https://kubernetes.default.svc")));
+        let api = ApiServer::new(config, skiff_store::Store::in_memory().await, Arc::new(NoNodes)).unwrap();
+        api.ready().await;
+        let create = async |resource, object| {
+            let kind = kinds::by_resource("", "v1", resource).unwrap();
+            let made = api.client(UserInfo::apiserver()).create(&kind, "default", object).await.unwrap();
+            made["metadata"]["uid"].as_str().unwrap().to_owned()
+        };
+        let pod = |name, node| {
+            let spec =
+                json!({"nodeName": node, "serviceAccountName": "a", "containers": [{"name": "c", "image": "i"}]});
+            json!({"metadata": {"name": name}, "spec": spec})
+        };
+        create("serviceaccounts", json!({"metadata": {"name": "a"}})).await;
+        let uids = [create("pods", pod("urgent", "")).await, create("pods", pod("victim", "n1")).await];
+        let (view, _, changes) = skiff_view::SharedView::new();
+        let cluster_cidr = ([10, 42, 0, 0].into(), 16);
+        let settings =
+            skiff_reconcile::Settings { ca: "".into(), eviction_grace_ms: 0, event_ttl_seconds: 60, cluster_cidr };
+        let (term, liveness) = (api.store().leadership().borrow().term, tokio::sync::watch::channel(Arc::default()).1);
+        (
+            Leading {
+                api,
+                term,
+                from_revision: 0,
+                view,
+                changes,
+                liveness,
+                settings: settings.into(),
+                events: Arc::default(),
+            },
+            uids,
+        )
+    }
+
+    #[tokio::test]
+    async fn what_each_decision_writes() {
+        let (leading, [urgent, victim]) = leader().await;
+        let check = async |decision: Decision, outcome: &str, (pod, field): (&str, &str), expect: Value| {
+            let what = format!("{decision:?}");
+            let became = format!("{:?}", Placing::new(leading.clone(), decision).carry_out().await);
+            assert!(became.starts_with(outcome), "{what}: {became}");
+            let pods = kinds::by_resource("", "v1", "pods").unwrap();
+            let pod = client(&leading).find(&pods, "default", pod).await.unwrap().unwrap();
+            assert_eq!(pod.pointer(field).unwrap_or(&Value::Null), &expect, "{what}");
+        };
+        let pod = || Key::new("default", "urgent");
+        let bind = |uid: &str, node: &str| Decision::Bind { pod: pod(), uid: uid.into(), node: node.into() };
+        let wait = |uid: &str| Decision::Unschedulable { pod: pod(), uid: uid.into(), message: "full".into() };
+        let preempt = |name: &str, uid: &str| {
+            let victims = vec![(Key::new("default", name), uid.into())];
+            Decision::Preempt { pod: pod(), uid: urgent.clone(), node: "n1".into(), victims, message: "full".into() }
+        };
+        let (why, promised) = (("urgent", "/status/conditions/0/message"), ("urgent", "/status/nominatedNodeName"));
+        let (node, grace) = (("urgent", "/spec/nodeName"), ("victim", "/metadata/deletionGracePeriodSeconds"));
+        check(wait("of a namesake"), "NotTold", why, Value::Null).await;
+        check(wait(&urgent), "Done", why, json!("full")).await;
+        check(preempt("gone", "u"), "Done", promised, json!("n1")).await;
+        check(wait(&urgent), "Done", promised, Value::Null).await;
+        // Whatever is answered for a victim that was replaced, its namesake stays.
+        check(preempt("victim", "of a namesake"), "", grace, Value::Null).await;
+        check(preempt("victim", &victim), "Done", grace, json!(30)).await;
+        check(bind("of a namesake", "n2"), "Refused", node, Value::Null).await;
+        check(bind(&urgent, "n1"), "Done", node, json!("n1")).await;
+        check(bind(&urgent, "n2"), "Refused", node, json!("n1")).await;
+    }
+}

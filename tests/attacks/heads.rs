@@ -1,4 +1,4 @@
-//! Whoever reaches the port and takes their time, or sends more than anybody needs. The times themselves are short in `controller/apiserver/tests/connections.rs`;
+//! Whoever reaches the port and takes their time, or sends more than anybody needs. The times themselves are short in `controller/apiserver/tests/served/connections.rs`;
 //! here a real server is asked whether others are served meanwhile.
 
 use crate::local::{Local, block_on};

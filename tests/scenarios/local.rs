@@ -79,7 +79,7 @@ impl Local {
             }
             let complaint = text(&output.stderr);
             ensure!(begun.elapsed() < PATIENCE, "skiff {words:?} still says:\n{said}{complaint}");
-            std::thread::sleep(Duration::from_millis(50));
+            std::thread::sleep(pause(begun));
         }
     }
 
@@ -198,6 +198,11 @@ pub fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Res
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(work)
 }
 
+/// How long to wait for the next look. Most looks start a program: many of them would take the processors from what is waited for.
+fn pause(begun: Instant) -> Duration {
+    (begun.elapsed() / 6).clamp(Duration::from_millis(20), Duration::from_millis(300))
+}
+
 /// Looks until `done` says so; an error that comes while the API moves to another server is looked over.
 pub async fn until<F: Future<Output = anyhow::Result<bool>>>(
     what: &str,
@@ -212,7 +217,7 @@ pub async fn until<F: Future<Output = anyhow::Result<bool>>>(
             Err(e) if begun.elapsed() > PATIENCE => return Err(e.context(format!("waiting until {what}"))),
             Err(_) => {}
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        tokio::time::sleep(pause(begun)).await;
     }
 }
 
@@ -226,7 +231,7 @@ pub fn wait_until(what: &str, mut done: impl FnMut() -> anyhow::Result<bool>) ->
             Err(e) if begun.elapsed() > PATIENCE => return Err(e.context(format!("waiting until {what}"))),
             Err(_) => {}
         }
-        std::thread::sleep(Duration::from_millis(20));
+        std::thread::sleep(pause(begun));
     }
 }
 

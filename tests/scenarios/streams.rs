@@ -105,7 +105,7 @@ fn digest(mut from: impl Read) -> anyhow::Result<(usize, String)> {
 
 /// The pod that all of this reaches into. It has an echo server and a file.
 pub fn target(local: &Local) -> anyhow::Result<()> {
-    busybox::pod(local, "streams", "nc -ll -p 7000 -e cat & nc -ll -p 7001 -e cat & exec sleep 100000", "")
+    busybox::pod(local, "streams", "echo up; nc -ll -p 7000 -e cat & nc -ll -p 7001 -e cat & exec sleep 100000", "")
 }
 
 /// As a person or a script does it: an answer is typed only after the question was read.

@@ -30,6 +30,8 @@ pub fn all(local: &Local) -> anyhow::Result<()> {
         ("portforward?ports=7000", "", Some(binary(b"\0hi")), vec![binary(b"\0\x58\x1b"), binary(b"\0hi")]),
         (echo, "channel.k8s.io", Some(binary(b"\0hi")), vec![binary(b"\x01"), binary(b"\x01hi")]),
         (echo, "base64.channel.k8s.io", Some("0aGk=".into()), vec!["1".into(), "1aGk=".into()]),
+        ("log?follow=true", "binary.k8s.io", None, vec![binary(b"up\n")]),
+        ("log?follow=true", "base64.binary.k8s.io", None, vec!["dXAK".into()]),
         (echo, "", Some(binary(b"\0hi")), vec![binary(b"\x01hi")]),
         (
             said,

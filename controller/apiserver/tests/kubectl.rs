@@ -4,9 +4,9 @@
 //! between), else `kubectl` in the `PATH` and each `kubectl.1.NN` or `kubectl-1.NN` in the `PATH` or beside it.
 //! `SKIFF_HOLD=1` only starts the server, prints the line to use it with, and waits for Ctrl-C.
 
-#[path = "relay/backend.rs"]
+#[path = "support/backend.rs"]
 mod backend;
-#[path = "kinds/boat.rs"]
+#[path = "support/boat.rs"]
 mod boat;
 mod support;
 

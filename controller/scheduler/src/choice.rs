@@ -29,24 +29,42 @@ pub fn scan(state: &State, class: &Class) -> Option<NodeId> {
         let named = names.iter().filter_map(|name| state.nodes.find(name));
         return named.map(|id| (id, &state.nodes.slab[id])).filter_map(scored).min().map(|(_, id)| id);
     }
+    let mut best = None;
+    match state.topology.zones(&class.links, state.nodes.present.len()) {
+        Some(zones) => zones
+            .into_iter()
+            .for_each(|(neighbours, nodes)| better(state, class, nodes.iter().copied(), neighbours, &mut best)),
+        None => better(state, class, (0..state.nodes.outlines.len() as u32).map(NodeId::new), 0, &mut best),
+    }
+    best.map(|(_, id)| id)
+}
+
+/// Looks for a better node than `best` among these, which have at least so many `neighbours` in their zone.
+fn better(
+    state: &State,
+    class: &Class,
+    nodes: impl Iterator<Item = NodeId>,
+    neighbours: i64,
+    best: &mut Option<(Score, NodeId)>,
+) {
     // Wishes and pods elsewhere can make a node better than its outline says; without them, what is no better at best is not looked at.
     let by_outline = class.facts.preferred.is_empty() && !class.links.can_pull();
-    let mut best: Option<(Score, NodeId)> = None;
-    for (index, outline) in state.nodes.outlines.iter().enumerate() {
+    for id in nodes {
+        let outline = &state.nodes.outlines[id.index()];
         if !outline.has_room(&class.facts.requests) {
             continue;
         }
-        if by_outline && best.is_some_and(|(best, _)| best <= Score::at_best(outline, &class.facts)) {
+        if by_outline
+            && best.is_some_and(|(best, _)| best <= Score { neighbours, ..Score::at_best(outline, &class.facts) })
+        {
             continue;
         }
-        let id = NodeId::new(index as u32);
-        if let Some(candidate) = scored((id, &state.nodes.slab[id]))
-            && best.is_none_or(|best| candidate < best)
+        if let Some(score) = evaluate(state, class, id, &state.nodes.slab[id], Part::All)
+            && best.is_none_or(|best| (score, id) < best)
         {
-            best = Some(candidate);
+            *best = Some((score, id));
         }
     }
-    best.map(|(_, id)| id)
 }
 
 /// The first fitting node after the last one chosen, by name, around the ring.

@@ -71,6 +71,17 @@ impl Topology {
         Ok(pull)
     }
 
+    /// The nodes by zone, each zone with the number of the class's siblings there, the emptiest first. None where the class has no owner, zones are many, or
+    /// not each of the `nodes` that there are is in one.
+    pub fn zones(&self, links: &Links, nodes: usize) -> Option<Vec<(i64, &[NodeId])>> {
+        let counter = &self.counters[links.siblings?];
+        let key = Some(&self.keys[counter.key]).filter(|key| key.is_coarse())?;
+        let mut zones: Vec<_> =
+            key.domains.iter().map(|(id, zone)| (i64::from(counter.at(id)), &zone.nodes[..])).collect();
+        zones.sort_by_key(|(siblings, _)| *siblings);
+        (zones.iter().map(|(_, nodes)| nodes.len()).sum::<usize>() == nodes).then_some(zones)
+    }
+
     /// The coarse domains of a node, for the counters that a class reads: nodes that are equal in them stand and fall together.
     pub fn coarse_keys(&self, links: &Links) -> Vec<KeyId> {
         let keys = links.read().map(|id| self.counters[id].key).filter(|key| self.keys[*key].is_coarse());

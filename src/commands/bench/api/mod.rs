@@ -6,6 +6,7 @@
 mod drive;
 mod requests;
 mod watchers;
+mod webhook;
 
 use super::folder;
 use super::samples::{Samples, Table};
@@ -121,5 +122,7 @@ async fn drive_pods(api: &Api, pods: &Pods, pids: &[i32], load: &Load, table: &m
         meter.table.once("all of it: processor time of the server", format!("{:.1} s", whole.as_secs_f64()));
     }
     tokio::time::sleep(rest).await;
-    meter.memory(&format!("{} s after the deletion", rest.as_secs()))
+    meter.memory(&format!("{} s after the deletion", rest.as_secs()))?;
+    // A server whose processes are known is on this machine.
+    if pids.is_empty() { Ok(()) } else { webhook::measure(api, pods, table).await }
 }

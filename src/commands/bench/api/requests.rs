@@ -30,6 +30,10 @@ impl Pods {
         Ok(Pods { path: format!("/api/v1/namespaces/{namespace}/pods"), namespace })
     }
 
+    pub fn namespace(&self) -> &str {
+        &self.namespace
+    }
+
     pub fn namespace_path(&self) -> String {
         format!("/api/v1/namespaces/{}", self.namespace)
     }
@@ -57,6 +61,11 @@ impl Pods {
 
     pub fn create(&self, n: usize) -> Request {
         self.request("POST", "", "application/json", Some(pod(n)))
+    }
+
+    /// All of a creation but the disk.
+    pub fn try_create(&self, n: usize) -> Request {
+        self.request("POST", "?dryRun=All", "application/json", Some(pod(n)))
     }
 
     pub fn get(&self, n: usize) -> Request {

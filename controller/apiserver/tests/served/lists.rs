@@ -1,15 +1,13 @@
 //! Long lists that are read in pieces while the cluster goes on, and forgets: who comes too late is told how to go on. The words are upstream's.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::ask::Question;
+use crate::support::wire::h2;
 use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use skiff_apiserver::Bounds;
-use support::Cluster;
-use support::ask::Question;
-use support::wire::h2;
 
 const TOO_OLD: &str = "The provided continue parameter is too old to display a consistent list result. You can start a new list without the continue \
                        parameter, or use the continue token in this response to retrieve the remainder of the results. Continuing with the provided token \

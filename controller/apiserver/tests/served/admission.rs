@@ -2,11 +2,9 @@
 //!
 //! Source of the rules: Kubernetes documentation, "Admission Control"; "Configure Service Accounts for Pods"; "Pod Priority and Preemption"; "Storage Classes".
 
-mod support;
-
+use crate::support::Cluster;
 use serde_json::{Value, json};
 use skiff_apiserver::PatchType;
-use support::Cluster;
 
 /// A pod with these fields in its spec, made; its spec, or the words of the refusal.
 async fn pod(cluster: &Cluster, more: Value) -> Result<Value, String> {

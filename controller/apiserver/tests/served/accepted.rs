@@ -1,11 +1,9 @@
 //! What real files and tools send: taken as upstream takes it, told where nothing acts on it, and harmless where it is odd.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::ask::{Question, Reply};
 use serde_json::{Value, json};
 use skiff_apiserver::PatchType;
-use support::Cluster;
-use support::ask::{Question, Reply};
 
 /// Asks as an administrator.
 async fn admin(cluster: &Cluster, method: &str, path: &str, accept: &str, body: &Value) -> anyhow::Result<Reply> {

@@ -1,7 +1,9 @@
 //! Requests that are classified, limited and queued by a real server: one client that asks for more than there is does not slow down another.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::ask::Question;
+use crate::support::nodes::Scripted;
+use crate::support::wire::h2;
 use axum::body::Body;
 use futures_util::{StreamExt as _, stream};
 use http::{Request, Response};
@@ -16,10 +18,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use support::Cluster;
-use support::ask::Question;
-use support::nodes::Scripted;
-use support::wire::h2;
 
 async fn get(sender: &SendRequest<Body>, path: &str) -> anyhow::Result<Response<Incoming>> {
     let request = Request::builder().uri(format!("https://localhost{path}")).body(Body::empty())?;

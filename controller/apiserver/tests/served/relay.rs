@@ -1,21 +1,15 @@
 //! Requests that the server passes on: to pods and Services through `proxy`, and to the servers of other groups. Real servers answer here, on 127.0.0.1.
 
-#[path = "relay/backend.rs"]
-mod backend;
-#[path = "relay/client.rs"]
-mod client;
-mod support;
-
-use backend::Backend;
-use client::{Ask, PATIENCE};
+use crate::backend::Backend;
+use crate::client::{Ask, PATIENCE};
+use crate::support::Cluster;
+use crate::support::nodes::Neighbours;
 use futures_util::{SinkExt as _, StreamExt as _};
 use http::{Method, StatusCode};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use skiff_apiserver::Bounds;
 use std::sync::Arc;
-use support::Cluster;
-use support::nodes::Neighbours;
 use tokio_tungstenite::tungstenite::Message;
 
 /// A cluster with one pod, `web`, behind whose port `http` a backend answers; and the Service `web`, whose port 80 has that name too.

@@ -1,10 +1,8 @@
 //! Requests that mean one thing to whoever authorizes them and another to whoever answers: none may see or do more than was granted.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::ask::Question;
 use serde_json::{Value, json};
-use support::Cluster;
-use support::ask::Question;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 

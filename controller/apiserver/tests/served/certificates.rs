@@ -1,11 +1,9 @@
 //! CertificateSigningRequests and HorizontalPodAutoscalers as kubectl sends them: verdicts are stored, in JSON and in protobuf, and two versions show one object.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::ask::Question;
 use base64::Engine as _;
 use serde_json::{Value, json};
-use support::Cluster;
-use support::ask::Question;
 
 const CSRS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 

@@ -1,12 +1,10 @@
 //! Who is asking, over real TLS: client certificates, bootstrap tokens, service account tokens, strangers.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::ask::{Question, ask};
 use http::Method;
 use serde_json::{Value, json};
 use skiff_identity::{Ca, Pair, Subject};
-use support::Cluster;
-use support::ask::{Question, ask};
 
 async fn whoami(cluster: &Cluster, pair: Option<&Pair>, token: &str) -> anyhow::Result<(u16, Value)> {
     let review = json!({"kind": "SelfSubjectReview", "apiVersion": "authentication.k8s.io/v1"});
@@ -147,5 +145,34 @@ async fn the_kubernetes_service_leads_to_the_server() -> anyhow::Result<()> {
     assert_eq!(slice["metadata"]["labels"]["kubernetes.io/service-name"], "kubernetes");
     assert_eq!(slice["endpoints"][0]["addresses"], json!(["192.0.2.1"]));
     assert_eq!(slice["ports"][0]["port"], cluster.address.port());
+    Ok(())
+}
+
+/// As a cloud does that trusts the cluster's service accounts: from the issuer's document to its keys, and with them to the token.
+#[tokio::test]
+async fn others_check_a_token_by_what_its_issuer_publishes() -> anyhow::Result<()> {
+    use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+    use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
+    let cluster = Cluster::start().await?;
+    cluster.create("", "serviceaccounts", "default", json!({"metadata": {"name": "robot"}})).await?;
+    let made = cluster.admin().token("default", "robot", json!({"spec": {}})).await.map_err(anyhow::Error::msg)?;
+    let token = made["status"]["token"].as_str().unwrap_or_default();
+    let get = async |path: &str, token: &str| {
+        Question { method: "GET", path, token, accept: "*/*", ..Default::default() }.ask(&cluster).await
+    };
+    let well_known = "/.well-known/openid-configuration";
+    assert!(matches!(get(well_known, "").await?.code, 401 | 403), "strangers read it only where a role lets them");
+    let document = get(well_known, token).await?.json();
+    let place: http::Uri = document["jwks_uri"].as_str().unwrap_or_default().parse()?;
+    let key = get(place.path(), token).await?.json()["keys"][0].clone();
+
+    let parts = token.split('.').map(|part| URL_SAFE_NO_PAD.decode(part)).collect::<Result<Vec<_>, _>>()?;
+    let (head, claims): (Value, Value) = (serde_json::from_slice(&parts[0])?, serde_json::from_slice(&parts[1])?);
+    assert_eq!((&claims["iss"], &head["kid"]), (&document["issuer"], &key["kid"]));
+    assert_eq!(document["id_token_signing_alg_values_supported"], json!([head["alg"]]));
+    let number = |name: &str| URL_SAFE_NO_PAD.decode(key[name].as_str().unwrap_or_default());
+    let point = [vec![4], number("x")?, number("y")?].concat();
+    let (signed, _) = token.rsplit_once('.').unwrap_or_default();
+    assert!(UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(signed.as_bytes(), &parts[2]).is_ok());
     Ok(())
 }

@@ -1,15 +1,12 @@
 //! A group that another server answers: it is found, asked and watched like every other, and that server knows who asks.
 
-#[path = "relay/client.rs"]
-mod client;
-#[path = "relay/extension.rs"]
-mod extension;
-mod support;
-
+use crate::client::{Answer, Ask};
+use crate::extension::{Extension, trust};
+use crate::support::Cluster;
+use crate::support::ask::Question;
+use crate::support::nodes::Neighbours;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use client::{Answer, Ask};
-use extension::{Extension, trust};
 use futures_util::future::join_all;
 use futures_util::{SinkExt as _, StreamExt as _};
 use http::Method;
@@ -21,9 +18,6 @@ use skiff_identity::{Ca, Pair, Subject};
 use skiff_store::{KeyRange, RangeRequest};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use support::Cluster;
-use support::ask::Question;
-use support::nodes::Neighbours;
 use tokio_tungstenite::tungstenite::Message;
 
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";

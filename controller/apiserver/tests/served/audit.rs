@@ -1,17 +1,15 @@
 //! The audit on a server: its events are those of a kube-apiserver, field by field, in a file and at a server that is told of them.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::ask::Question;
+use crate::support::hook::{Hook, patched};
+use crate::support::nodes::Scripted;
+use crate::support::site::Site;
 use serde_json::{Value, json};
 use skiff_apiserver::AuditOptions;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use support::Cluster;
-use support::ask::Question;
-use support::hook::{Hook, patched};
-use support::nodes::Scripted;
-use support::site::Site;
 
 const POLICY: &str = "
 apiVersion: audit.k8s.io/v1

@@ -1,13 +1,11 @@
 //! Rules for writes that are in force because a flag names them: AlwaysPullImages, ExtendedResourceToleration, PodNodeSelector.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::nodes::Scripted;
 use serde_json::{Value, json};
 use skiff_apiserver::{AdmissionOptions, PatchType};
 use skiff_store::{KeyRange, Op, RangeRequest, Txn};
 use std::sync::Arc;
-use support::Cluster;
-use support::nodes::Scripted;
 
 fn pod(name: &str, selector: Value) -> Value {
     let limits = json!({"example.com/gpu": "1"});

@@ -1,17 +1,15 @@
 //! Who signs in by others, over real HTTPS: tokens of issuers whose keys change and whose servers hang, tokens that only a webhook knows, and what is no such token.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::ask::Question;
+use crate::support::nodes::Scripted;
+use crate::support::site::Site;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 use skiff_apiserver::{OidcOptions, SignInOptions, TokenSigner};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
-use support::Cluster;
-use support::ask::Question;
-use support::nodes::Scripted;
-use support::site::Site;
 
 /// An issuer with a key that can be exchanged.
 struct Issuer {

@@ -1,14 +1,12 @@
 //! Who decides what users may do: a webhook before the roles and after them, asked over real HTTPS, kept, passed over, and silent.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::ask::{Question, Reply};
+use crate::support::nodes::Scripted;
+use crate::support::site::Site;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-use support::Cluster;
-use support::ask::{Question, Reply};
-use support::nodes::Scripted;
-use support::site::Site;
 
 /// Allows ann pods, denies eve everything, and knows nothing of others; says nothing of secrets.
 async fn judge() -> anyhow::Result<Site> {

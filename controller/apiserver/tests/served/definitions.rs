@@ -1,12 +1,10 @@
 //! The life of a kind that a user defines: served at once, held to its names and its schema, told in several versions, and gone with all that is of it.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::ask::{Question, Reply};
 use serde_json::{Value, json};
 use skiff_apiserver::{Event, Select, WatchStream, next_event};
 use std::time::Duration;
-use support::Cluster;
-use support::ask::{Question, Reply};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const SHIPS: &str = "/apis/sea.example.com/v1/namespaces/default/ships";

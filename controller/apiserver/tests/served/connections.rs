@@ -1,7 +1,8 @@
 //! What somebody can hold of a server who only reaches its port, or who reads slowly: each thing has an end, and others are served meanwhile.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::ask::Question;
+use crate::support::wire::{h2, tls};
 use axum::body::Body;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
@@ -12,9 +13,6 @@ use skiff_apiserver::{Bounds, GrpcService, PeerSource};
 use skiff_identity::Subject;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use support::Cluster;
-use support::ask::Question;
-use support::wire::{h2, tls};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 

@@ -1,10 +1,8 @@
 //! `scale` by server-side apply: who owns the replicas is asked, and told, as on the object itself.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::ask::Question;
 use serde_json::{Value, json};
-use support::Cluster;
-use support::ask::Question;
 
 #[tokio::test]
 async fn replicas_have_one_applier() -> anyhow::Result<()> {

@@ -1,12 +1,10 @@
 //! Admission policies on a server: refused, warned of, changed; wrong ones, and hostile ones.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::ask::{Question, Reply};
 use serde_json::{Value, json};
 use skiff_identity::Pair;
 use std::time::{Duration, Instant};
-use support::Cluster;
-use support::ask::{Question, Reply};
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const PODS: &str = "/api/v1/namespaces/default/pods";

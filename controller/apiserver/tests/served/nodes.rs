@@ -1,13 +1,11 @@
 //! What nodes may do, as real requests of a node's certificate, and the same from inside.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::ask::Question;
 use serde_json::{Value, json};
 use skiff_api::kinds;
 use skiff_apiserver::{PatchType, Select, UserInfo};
 use skiff_identity::Subject;
-use support::Cluster;
-use support::ask::Question;
 
 /// Two nodes, a pod on each; the first one's pod `reader` uses a secret and its account's token.
 async fn two_nodes() -> anyhow::Result<Cluster> {

@@ -1,14 +1,11 @@
 //! Answers in protobuf over the network, as programs in Go ask for them, read by a decoder that is not ours with messages that were written down for this test.
 
-#[path = "kinds/boat.rs"]
-mod boat;
-mod support;
-
+use crate::boat;
+use crate::support::Cluster;
+use crate::support::ask::{Question, Reply};
 use prost::Message;
 use serde_json::json;
 use std::collections::BTreeMap;
-use support::Cluster;
-use support::ask::{Question, Reply};
 
 const MEDIA: &str = "application/vnd.kubernetes.protobuf";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";

@@ -1,15 +1,13 @@
 //! Webhooks as their authors meet them: a server of one's own is asked before something is written, and says how objects look in other versions.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::ask::{Question, Reply};
+use crate::support::hook::{Hook, patched};
+use crate::support::nodes::Neighbours;
 use serde_json::{Value, json};
 use skiff_apiserver::Bounds;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use support::Cluster;
-use support::ask::{Question, Reply};
-use support::hook::{Hook, patched};
-use support::nodes::Neighbours;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const PODS: &str = "/api/v1/namespaces/default/pods";

@@ -1,16 +1,13 @@
 //! Kinds that come at run time: everything generic serves them, and none gets the rules of a built-in kind that is called the same.
 
-#[path = "kinds/boat.rs"]
-mod boat;
-mod support;
-
+use crate::boat;
+use crate::support::Cluster;
+use crate::support::ask::{Question, Reply};
 use serde_json::{Value, json};
 use skiff_api::kinds::{Kind, Rules, Scale};
 use skiff_api::object::News;
 use skiff_apiserver::feed::Feed;
 use std::time::Duration;
-use support::Cluster;
-use support::ask::{Question, Reply};
 
 const BOATS: &str = "/apis/boats.example.com/v1/namespaces/default/boats";
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
@@ -292,8 +289,8 @@ async fn the_feed_tells_of_a_new_kind() -> anyhow::Result<()> {
 
 #[test]
 fn the_page_shows_this_kind() {
-    let page = include_str!("../../../docs/adding-a-kind.md");
-    for shown in [include_str!("kinds/boat.rs"), include_str!("kinds/boat.json")] {
+    let page = include_str!("../../../../docs/adding-a-kind.md");
+    for shown in [include_str!("../support/boat.rs"), include_str!("../support/boat.json")] {
         assert!(page.contains(shown), "docs/adding-a-kind.md does not show, word by word:\n{shown}");
     }
 }

@@ -1,15 +1,13 @@
 //! ServiceCIDRs and IPAddresses: every address of a Service is written down, ranges are added while the cluster runs, and end when nobody needs them.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::nodes::Scripted;
 use serde_json::{Value, json};
 use skiff_api::{Kind, kinds, meta};
 use skiff_apiserver::{Client, DeleteOptions};
 use skiff_store::{Op, Txn};
 use std::sync::Arc;
 use std::time::Duration;
-use support::Cluster;
-use support::nodes::Scripted;
 
 fn kind(group: &str, resource: &str) -> Arc<Kind> {
     kinds::by_resource(group, "v1", resource).expect("a kind")

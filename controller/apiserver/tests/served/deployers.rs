@@ -2,12 +2,10 @@
 //! `pkg/storage/driver/secrets.go`, Flux' `ssa/manager_apply.go` and `ssa/patch.go` (fluxcd/pkg), Argo CD's `pkg/cache/cluster.go`, `pkg/diff/diff.go` and
 //! `pkg/sync/sync_context.go` (argoproj/gitops-engine), controller-runtime's `pkg/client` and `pkg/controller/controllerutil`.
 
-mod support;
-
+use crate::support::Cluster;
+use crate::support::ask::Question;
 use serde_json::{Value, json};
 use skiff_identity::Pair;
-use support::Cluster;
-use support::ask::Question;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";

@@ -1,0 +1,37 @@
+//! What a running server answers, a file for each topic. They are one program, because each program has a whole server to compile and to link.
+
+mod accepted;
+mod admission;
+mod aggregation;
+mod attacks;
+mod audit;
+mod authorizers;
+mod certificates;
+mod connections;
+mod definitions;
+mod deletion;
+mod deployers;
+mod fairness;
+mod identities;
+mod kinds;
+mod lists;
+mod nodes;
+mod plugins;
+mod policies;
+mod protobuf;
+mod relay;
+mod scale;
+mod service_ranges;
+mod sign_in;
+mod webhooks;
+
+#[path = "../support/backend.rs"]
+mod backend;
+#[path = "../support/boat.rs"]
+mod boat;
+#[path = "../support/client.rs"]
+mod client;
+#[path = "../support/extension.rs"]
+mod extension;
+#[path = "../support/mod.rs"]
+mod support;
