@@ -15,6 +15,7 @@ pub mod cli;
 pub mod client;
 pub mod commands;
 mod memory;
+pub mod network_args;
 mod process;
 pub mod registries;
 mod secrets;

@@ -15,7 +15,7 @@ mod unify;
 use skiff_apiserver::node::NoNodes;
 use skiff_apiserver::{ApiServer, Config, TokenSigner};
 use skiff_reconcile::Settings;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -84,8 +84,9 @@ async fn start() -> anyhow::Result<SocketAddr> {
         ca: "".into(),
         eviction_grace_ms: 1500,
         event_ttl_seconds: 3600,
+        balancer_pool: Vec::new(),
         // Too narrow to give nodes a part of: the recorded controllers gave none.
-        cluster_cidr: (Ipv4Addr::new(10, 42, 0, 0), 25),
+        pod_ranges: vec![skiff_reconcile::PodRange::of([10, 42, 0, 0], 25)],
     };
     tokio::spawn(skiff::server::run_without_agents(server.clone(), settings));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;

@@ -1,6 +1,6 @@
 //! Ingresses that the cluster's own nodes serve: by which names the class, the nodes and the controllers know each other.
 
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use serde_json::{Value, json};
 
@@ -22,6 +22,25 @@ const OLD_CLASS: &str = "kubernetes.io/ingress.class";
 
 /// Marks the class of Ingresses that name none.
 pub const DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
+
+/// The `loadBalancerClass` of Services that get addresses of their own, out of the servers' `--load-balancer-pool`.
+pub const POOL: &str = "skiff.dev/pool";
+/// Such a Service's condition: while it is true, its message is the name of the node that answers for these addresses.
+pub const ANNOUNCED: &str = "Announced";
+
+/// Whether a Service is to have addresses of the pool.
+pub fn is_pooled(service: &Service) -> bool {
+    let spec = service.spec.as_ref();
+    spec.is_some_and(|spec| {
+        spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.as_deref() == Some(POOL)
+    })
+}
+
+/// The node that answers for a Service's addresses of the pool.
+pub fn announcer(service: &Service) -> Option<&str> {
+    let mut conditions = service.status.as_ref().filter(|_| is_pooled(service))?.conditions.iter().flatten();
+    conditions.find(|one| one.type_ == ANNOUNCED && one.status == "True").map(|one| one.message.as_str())
+}
 
 /// The class as a new cluster gets it.
 pub fn class() -> Value {

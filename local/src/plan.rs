@@ -1,6 +1,6 @@
 //! Which address a node has, and which subnet an instance.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::{Context, Result, bail};
 use skiff_netlink::Cidr;
@@ -9,6 +9,8 @@ use skiff_netlink::Cidr;
 pub const API_PORT: u16 = 6443;
 /// Of the subnet: the switch itself, from which the supervisor dials.
 pub const SWITCH_HOST: u64 = 1;
+/// Of the subnet: the first of four for load balancers.
+pub const POOL_HOST: u32 = 244;
 /// Of the subnet: the root namespace's end of the uplink.
 pub const UPLINK_HOST: u64 = 254;
 
@@ -35,7 +37,14 @@ pub fn is_server(name: &str) -> bool {
 
 /// A node's address in an instance's subnet.
 pub fn address(subnet: Cidr, name: &str) -> Result<Ipv4Addr> {
-    subnet.nth(host_number(name)?).with_context(|| format!("{name} has no place in {subnet}"))
+    let Some(IpAddr::V4(address)) = subnet.nth(host_number(name)?) else { bail!("{name} has no place in {subnet}") };
+    Ok(address)
+}
+
+/// The IPv6 address that a node has beside this one; it reaches the other nodes only.
+pub fn address6(beside: Ipv4Addr) -> IpAddr {
+    let [.., subnet, host] = beside.octets();
+    IpAddr::from([0xfd00, 0x31, 0, subnet.into(), 0, 0, 0, u16::from(host)])
 }
 
 /// The first of 172.31.0.0/24 to 172.31.255.0/24 that nothing on this machine uses; counted from `start`, so that instances that begin at the

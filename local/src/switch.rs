@@ -54,6 +54,7 @@ impl Switch {
             rt.add_address(address(bridge, subnet, plan::SWITCH_HOST)?)?;
             // Bridged packets are not for IP rules; where the kernel has no such parameter they never were.
             let _ = netns::set_parameter("net/bridge/bridge-nf-call-iptables", "0");
+            let _ = netns::set_parameter("net/bridge/bridge-nf-call-ip6tables", "0");
             Ok((rt, Nft::open()?, bridge))
         })??;
         Ok(Switch { namespace, subnet, bridge, rt, nft, ports: BTreeMap::new(), uplink: None })
@@ -89,10 +90,16 @@ impl Switch {
         netns::inside_file(&namespace, || -> Result<()> {
             let mut rt = Rt::open()?;
             up(&mut rt, "lo")?;
+            // Nobody else has its addresses: asking around would keep IPv6 silent for two seconds. A kernel without IPv6 has no such parameter.
+            let has_ipv6 = netns::set_parameter(&format!("net/ipv6/conf/{INSIDE}/accept_dad"), "0").is_ok()
+                && netns::set_parameter(&format!("net/ipv6/conf/{INSIDE}/disable_ipv6"), "0").is_ok();
             let inside = up(&mut rt, INSIDE)?;
+            if has_ipv6 {
+                rt.add_address(Address { prefix: 64, ..Address::host(inside.index, plan::address6(ip), 0) })?;
+            }
             rt.add_address(Address {
                 index: inside.index,
-                ip,
+                ip: ip.into(),
                 prefix: subnet.prefix(),
                 scope: libc::RT_SCOPE_UNIVERSE,
             })?;

@@ -1,64 +1,120 @@
-//! An IPv4 range in CIDR notation: what subnets of pods, services and nodes are.
+//! A range of IPv4 or IPv6 addresses in CIDR notation: what subnets of pods, services and nodes are.
 
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::str::FromStr;
 
 /// `base/prefix`, the host bits always zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Cidr {
-    base: u32,
+    base: IpAddr,
     prefix: u8,
 }
 
 /// Why a text is not a range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not an IPv4 range: {reason} (write for example 10.42.0.0/16)")]
+#[error("{text:?} is not a range of addresses: {reason} (write for example 10.42.0.0/16 or fd00:42::/56)")]
 pub struct BadCidr {
     text: String,
     reason: &'static str,
 }
 
 impl Cidr {
-    /// The range of `prefix` bits (at most 32) that holds `address`.
-    pub fn around(address: Ipv4Addr, prefix: u8) -> Cidr {
-        let prefix = prefix.min(32);
-        Cidr { base: address.to_bits() & mask(prefix), prefix }
+    /// The range of `prefix` bits (at most all) that holds `address`.
+    pub fn around(address: impl Into<IpAddr>, prefix: u8) -> Cidr {
+        let base = address.into();
+        let range = Cidr { base, prefix: prefix.min(width(base)) };
+        Cidr { base: range.address(number(base) & !range.host_bits()), ..range }
     }
 
-    pub fn base(&self) -> Ipv4Addr {
-        Ipv4Addr::from_bits(self.base)
+    /// One address, and no other.
+    pub fn host(address: IpAddr) -> Cidr {
+        Cidr::around(address, u8::MAX)
+    }
+
+    /// A range as the Kubernetes API takes it: bits beyond the prefix do not count.
+    pub fn lenient(text: &str) -> Option<Cidr> {
+        let (address, prefix) = text.trim().split_once('/')?;
+        let address: IpAddr = address.parse().ok()?;
+        Some(Cidr::around(address, prefix.parse().ok().filter(|bits| *bits <= width(address))?))
+    }
+
+    /// Ranges with a comma between, at most one of each family.
+    pub fn of_each_family(text: &str) -> Result<Vec<Cidr>, BadCidr> {
+        let all = text.split(',').map(str::parse).collect::<Result<Vec<Cidr>, _>>()?;
+        match all[..] {
+            [_] => Ok(all),
+            [one, other] if !one.is_of_family(other.base) => Ok(all),
+            _ => Err(BadCidr { text: text.to_owned(), reason: "there may be one for IPv4 and one for IPv6" }),
+        }
+    }
+
+    pub fn base(&self) -> IpAddr {
+        self.base
+    }
+
+    pub fn last(&self) -> IpAddr {
+        self.address(number(self.base) | self.host_bits())
     }
 
     pub fn prefix(&self) -> u8 {
         self.prefix
     }
 
-    pub fn mask(&self) -> Ipv4Addr {
-        Ipv4Addr::from_bits(mask(self.prefix))
+    pub fn mask(&self) -> IpAddr {
+        self.address(!self.host_bits())
     }
 
-    /// How many addresses the range has.
+    /// How many addresses the range has, as far as 64 bits can say it.
     pub fn size(&self) -> u64 {
-        1 << (32 - u32::from(self.prefix))
+        u64::try_from(self.host_bits()).unwrap_or(u64::MAX).saturating_add(1)
     }
 
     /// The n-th address, counted from the base; none beyond the end.
-    pub fn nth(&self, n: u64) -> Option<Ipv4Addr> {
-        (n < self.size()).then(|| Ipv4Addr::from_bits(self.base + n as u32))
+    pub fn nth(&self, n: u64) -> Option<IpAddr> {
+        (n < self.size()).then(|| self.address(number(self.base) + u128::from(n)))
     }
 
-    pub fn contains(&self, address: Ipv4Addr) -> bool {
-        address.to_bits() & mask(self.prefix) == self.base
+    /// Whether the range and the address are both IPv4, or both IPv6.
+    pub fn is_of_family(&self, address: IpAddr) -> bool {
+        self.base.is_ipv4() == address.is_ipv4()
+    }
+
+    pub fn contains(&self, address: IpAddr) -> bool {
+        Cidr::around(address, self.prefix) == *self
     }
 
     pub fn overlaps(&self, other: &Cidr) -> bool {
-        self.contains(other.base()) || other.contains(self.base())
+        self.contains(other.base) || other.contains(self.base)
+    }
+
+    fn host_bits(&self) -> u128 {
+        !u128::MAX.unbounded_shl((width(self.base) - self.prefix).into())
+    }
+
+    /// A number as an address of this range's family.
+    fn address(&self, number: u128) -> IpAddr {
+        if self.base.is_ipv4() { IpAddr::V4((number as u32).into()) } else { IpAddr::V6(number.into()) }
     }
 }
 
-fn mask(prefix: u8) -> u32 {
-    if prefix == 0 { 0 } else { u32::MAX << (32 - u32::from(prefix)) }
+/// An address as packets carry it: 4 or 16 bytes.
+pub fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
+    }
+}
+
+fn width(address: IpAddr) -> u8 {
+    if address.is_ipv4() { 32 } else { 128 }
+}
+
+fn number(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_bits().into(),
+        IpAddr::V6(address) => address.to_bits(),
+    }
 }
 
 impl fmt::Display for Cidr {
@@ -73,9 +129,12 @@ impl FromStr for Cidr {
     fn from_str(text: &str) -> Result<Cidr, BadCidr> {
         let bad = |reason| BadCidr { text: text.to_owned(), reason };
         let (address, prefix) = text.split_once('/').ok_or_else(|| bad("the /prefix is missing"))?;
-        let address: Ipv4Addr = address.parse().map_err(|_| bad("the address is not one"))?;
-        let prefix: u8 =
-            prefix.parse().ok().filter(|bits| *bits <= 32).ok_or_else(|| bad("the prefix is not 0 to 32"))?;
+        let address: IpAddr = address.parse().map_err(|_| bad("the address is not one"))?;
+        let prefix: u8 = prefix
+            .parse()
+            .ok()
+            .filter(|bits| *bits <= width(address))
+            .ok_or_else(|| bad("the prefix is not 0 to 32 (128 for IPv6)"))?;
         let cidr = Cidr::around(address, prefix);
         if cidr.base() != address {
             return Err(bad("bits are set beyond the prefix"));
@@ -104,6 +163,14 @@ mod tests {
         check("10.42.0/16", Err("address"));
         check("10.42.0.0/33", Err("0 to 32"));
         check("10.42.0.1/16", Err("beyond"));
+        check("FD00:42:0::/56", Ok("fd00:42::/56"));
+        check("::/0", Ok("::/0"));
+        check("fd00::1/127", Err("beyond"));
+        check("fd00::/129", Err("128"));
+        assert!(
+            Cidr::of_each_family("10.0.0.0/8,fd00::/8").is_ok()
+                && Cidr::of_each_family("10.0.0.0/8,11.0.0.0/8").is_err()
+        );
     }
 
     #[test]
@@ -112,7 +179,10 @@ mod tests {
         let narrow: Cidr = "10.42.7.0/24".parse().unwrap();
         assert!(wide.overlaps(&narrow) && narrow.overlaps(&wide));
         assert!(!narrow.overlaps(&"10.42.8.0/24".parse().unwrap()));
-        assert_eq!(narrow.nth(255), Some(Ipv4Addr::new(10, 42, 7, 255)));
+        assert_eq!(narrow.nth(255), Some(IpAddr::from([10, 42, 7, 255])));
         assert_eq!(narrow.nth(256), None);
+        let all: Cidr = "::/0".parse().unwrap();
+        assert!(!all.overlaps(&wide) && all.contains(all.last()));
+        assert_eq!((all.size(), all.nth(1)), (u64::MAX, "::1".parse().ok()));
     }
 }

@@ -1,8 +1,9 @@
 //! Tracked flows: found and deleted, so that a client whose endpoint went away is sent to another at its next packet.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use crate::Result;
+use crate::nft::Family;
 use crate::socket::Socket;
 use crate::wire::{self, Message};
 
@@ -18,8 +19,8 @@ const IPS_SEEN_REPLY: u32 = 1 << 1;
 /// One direction of a flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tuple {
-    pub source: Ipv4Addr,
-    pub destination: Ipv4Addr,
+    pub source: IpAddr,
+    pub destination: IpAddr,
     /// TCP 6, UDP 17.
     pub protocol: u8,
     pub source_port: u16,
@@ -35,17 +36,17 @@ pub struct Flow {
     pub answered: bool,
 }
 
-/// Deletes the flows that `matches` picks, and says how many.
-pub fn delete(socket: &mut Socket, matches: impl Fn(&Flow) -> bool) -> Result<usize> {
+/// Deletes the flows of a family that `matches` picks, and says how many.
+pub fn delete(socket: &mut Socket, family: Family, matches: impl Fn(&Flow) -> bool) -> Result<usize> {
     let mut doomed = Vec::new();
     let mut message = Message::new(SUBSYSTEM | GET, 0);
-    message.raw(&[libc::AF_INET as u8, 0, 0, 0]);
+    message.raw(&[family as u8, 0, 0, 0]);
     socket.dump("list the tracked connections", message, |_, payload| {
         doomed.extend(flow_of(payload).filter(|flow| matches(flow)));
     })?;
     for flow in &doomed {
         let mut message = Message::new(SUBSYSTEM | DELETE, 0);
-        message.raw(&[libc::AF_INET as u8, 0, 0, 0]).nest(CTA_TUPLE_ORIG, |tuple| write_tuple(tuple, &flow.original));
+        message.raw(&[family as u8, 0, 0, 0]).nest(CTA_TUPLE_ORIG, |tuple| write_tuple(tuple, &flow.original));
         match socket.request("delete a tracked connection", message) {
             Err(error) if !error.is_gone() => return Err(error),
             _ => {}
@@ -69,8 +70,8 @@ fn tuple_of(bytes: &[u8]) -> Option<Tuple> {
     let (ip, proto) = (wire::find(bytes, 1)?, wire::find(bytes, 2)?);
     let port = |kind| wire::find(proto, kind).and_then(|value| value.try_into().ok()).map_or(0, u16::from_be_bytes);
     Some(Tuple {
-        source: wire::address(wire::find(ip, 1)?)?,
-        destination: wire::address(wire::find(ip, 2)?)?,
+        source: wire::address(wire::find(ip, 1).or(wire::find(ip, 3))?)?,
+        destination: wire::address(wire::find(ip, 2).or(wire::find(ip, 4))?)?,
         protocol: *wire::find(proto, 1)?.first()?,
         source_port: port(2),
         destination_port: port(3),
@@ -79,7 +80,9 @@ fn tuple_of(bytes: &[u8]) -> Option<Tuple> {
 
 fn write_tuple(message: &mut Message, tuple: &Tuple) {
     message.nest(1, |ip| {
-        ip.address(1, tuple.source).address(2, tuple.destination);
+        // enum ctattr_ip: source and destination of IPv4, then of IPv6.
+        let source = if tuple.source.is_ipv4() { 1 } else { 3 };
+        ip.address(source, tuple.source).address(source + 1, tuple.destination);
     });
     message.nest(2, |proto| {
         proto

@@ -6,10 +6,10 @@
 //!
 //! - [`wire`]: messages and attributes as bytes. Pure.
 //! - [`socket`]: requests, dumps and atomic batches, and errors that carry the kernel's own words.
-//! - [`route`]: links, addresses, routes, neighbours (rtnetlink(7)).
+//! - [`route`]: links, addresses, routes, neighbours, rates (rtnetlink(7)).
 //! - [`nft`]: nftables objects, expressions and batches.
 //! - [`conntrack`]: finding and deleting tracked flows.
-//! - [`cidr`]: an IPv4 range.
+//! - [`cidr`]: a range of addresses.
 
 pub mod cidr;
 pub mod conntrack;
@@ -19,5 +19,5 @@ pub mod route;
 pub mod socket;
 pub mod wire;
 
-pub use cidr::Cidr;
+pub use cidr::{Cidr, octets};
 pub use socket::{Error, Result};

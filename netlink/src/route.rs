@@ -1,6 +1,6 @@
 //! Links, addresses, routes and neighbours of one network namespace (rtnetlink(7)).
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 use crate::wire::{self, Message};
@@ -43,10 +43,17 @@ pub struct End<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Address {
     pub index: u32,
-    pub ip: Ipv4Addr,
+    pub ip: IpAddr,
     pub prefix: u8,
     /// `RT_SCOPE_HOST` keeps it from being chosen as a source.
     pub scope: u8,
+}
+
+impl Address {
+    /// One address without a subnet around it.
+    pub fn host(index: u32, ip: IpAddr, scope: u8) -> Address {
+        Address { index, ip, prefix: Cidr::host(ip).prefix(), scope }
+    }
 }
 
 /// A route in the main table.
@@ -54,9 +61,9 @@ pub struct Address {
 pub struct Route {
     pub to: Cidr,
     pub device: Option<u32>,
-    pub via: Option<Ipv4Addr>,
+    pub via: Option<IpAddr>,
     /// The source to prefer.
-    pub source: Option<Ipv4Addr>,
+    pub source: Option<IpAddr>,
     /// Who made it (rtm_protocol); how an owner finds its own again.
     pub protocol: u8,
     /// `RTN_UNICAST`, or `RTN_UNREACHABLE` to refuse at once.
@@ -93,7 +100,11 @@ impl Rt {
 
     /// The device of a name, if there is one.
     pub fn link(&mut self, name: &str) -> Result<Option<Link>> {
-        Ok(self.links()?.into_iter().find(|link| link.name == name))
+        let mut message = Message::new(libc::RTM_GETLINK, 0);
+        message.raw(&[0; IFINFO_LENGTH]).text(libc::IFLA_IFNAME, name);
+        let mut found = None;
+        gone_is_fine(self.socket.ask(&format!("find the device {name}"), message, |payload| found = link_of(payload)))?;
+        Ok(found)
     }
 
     /// Makes a veth pair; each end may be in a namespace of its own from the start.
@@ -130,11 +141,12 @@ impl Rt {
     }
 
     /// Makes a VXLAN device that learns nothing by itself: `id` and UDP `port` name the overlay, `local` is the outer source address.
-    pub fn add_vxlan(&mut self, name: &str, id: u32, port: u16, local: Ipv4Addr, mac: Mac, mtu: u32) -> Result<()> {
+    pub fn add_vxlan(&mut self, name: &str, id: u32, port: u16, local: IpAddr, mac: Mac, mtu: u32) -> Result<()> {
         const IFLA_VXLAN_ID: u16 = 1;
         const IFLA_VXLAN_LOCAL: u16 = 4;
         const IFLA_VXLAN_LEARNING: u16 = 7;
         const IFLA_VXLAN_PORT: u16 = 15;
+        const IFLA_VXLAN_LOCAL6: u16 = 17;
         let mut message = Message::new(libc::RTM_NEWLINK, CREATE);
         message
             .raw(&[0; IFINFO_LENGTH])
@@ -144,7 +156,7 @@ impl Rt {
         message.nest(IFLA_LINKINFO, |info| {
             info.attr(IFLA_INFO_KIND, b"vxlan").nest(IFLA_INFO_DATA, |data| {
                 data.number(IFLA_VXLAN_ID, id)
-                    .address(IFLA_VXLAN_LOCAL, local)
+                    .address(if local.is_ipv4() { IFLA_VXLAN_LOCAL } else { IFLA_VXLAN_LOCAL6 }, local)
                     .attr(IFLA_VXLAN_LEARNING, &[0])
                     .attr(IFLA_VXLAN_PORT, &port.to_be_bytes());
             });
@@ -160,6 +172,28 @@ impl Rt {
         let mut message = Message::new(libc::RTM_NEWLINK, 0);
         message.raw(&header);
         self.socket.request(&format!("bring device {index} up"), message)
+    }
+
+    /// Holds what a device sends to so many bytes a second, by a token bucket (tc-tbf(8)).
+    pub fn set_rate(&mut self, index: u32, bytes_per_second: u64) -> Result<()> {
+        const TCA_TBF_PARMS: u16 = 1;
+        const TCA_TBF_RATE64: u16 = 4;
+        const TCA_TBF_BURST: u16 = 6;
+        const ROOT: u32 = u32::MAX;
+        const ETHERNET: [u8; 4] = [0, 1, 0, 0];
+        let narrow = |bytes: u64| u32::try_from(bytes).unwrap_or(u32::MAX);
+        // What 10 ms carry goes at once, at least the largest packet; what 25 ms carry may wait.
+        let burst = narrow(bytes_per_second / 100).max(1 << 16);
+        let limit = burst.saturating_add(narrow(bytes_per_second / 40));
+        // struct tc_tbf_qopt: the rate and a peak rate, three words each, then the limit.
+        let parameters = [u32::from_ne_bytes(ETHERNET), 0, narrow(bytes_per_second), 0, 0, 0, limit, 0, 0];
+        let mut message = Message::new(libc::RTM_NEWQDISC, REPLACE);
+        message.raw([0, index, 1 << 16, ROOT, 0].map(u32::to_ne_bytes).as_flattened()).text(libc::TCA_KIND, "tbf");
+        message.nest(libc::TCA_OPTIONS, |options| {
+            options.attr(TCA_TBF_PARMS, parameters.map(u32::to_ne_bytes).as_flattened());
+            options.attr(TCA_TBF_RATE64, &bytes_per_second.to_ne_bytes()).number(TCA_TBF_BURST, burst);
+        });
+        self.socket.request(&format!("hold device {index} to {bytes_per_second} bytes a second"), message)
     }
 
     /// Makes a device a port of a bridge.
@@ -179,7 +213,7 @@ impl Rt {
     pub fn addresses(&mut self) -> Result<Vec<Address>> {
         let mut found = Vec::new();
         let mut message = Message::new(libc::RTM_GETADDR, 0);
-        message.raw(&[libc::AF_INET as u8, 0, 0, 0, 0, 0, 0, 0]);
+        message.raw(&[0; 8]);
         self.socket.dump("list the addresses", message, |_, payload| found.extend(address_of(payload)))?;
         Ok(found)
     }
@@ -190,17 +224,25 @@ impl Rt {
         self.socket.request(&format!("put {}/{} on device {}", address.ip, address.prefix, address.index), message)
     }
 
+    /// The same for so many seconds from now, after which the kernel takes it away. It is not preferred as a source.
+    pub fn lend_address(&mut self, address: Address, seconds: u32) -> Result<()> {
+        let mut message = address_message(libc::RTM_NEWADDR, REPLACE, &address);
+        // Of two attributes of a kind the last counts.
+        message.attr(libc::IFA_CACHEINFO, [0, seconds, 0, 0].map(u32::to_ne_bytes).as_flattened());
+        self.socket.request(&format!("put {} on device {} for {seconds} s", address.ip, address.index), message)
+    }
+
     /// Takes an address away. One that is gone is not an error.
     pub fn delete_address(&mut self, address: Address) -> Result<()> {
         let message = address_message(libc::RTM_DELADDR, 0, &address);
         gone_is_fine(self.socket.request(&format!("take {} from device {}", address.ip, address.index), message))
     }
 
-    /// The IPv4 routes of the main table.
+    /// The routes of the main table.
     pub fn routes(&mut self) -> Result<Vec<Route>> {
         let mut found = Vec::new();
         let mut message = Message::new(libc::RTM_GETROUTE, 0);
-        message.raw(&[libc::AF_INET as u8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+        message.raw(&[0; 12]);
         self.socket.dump("list the routes", message, |_, payload| found.extend(route_of(payload)))?;
         Ok(found)
     }
@@ -217,26 +259,26 @@ impl Rt {
     }
 
     /// Says once and for all which link-layer address an IP has on a device: nobody asks by ARP.
-    pub fn add_neighbour(&mut self, device: u32, ip: Ipv4Addr, mac: Mac) -> Result<()> {
-        let mut message = neighbour_message(libc::RTM_NEWNEIGH, REPLACE, libc::AF_INET, device, 0);
+    pub fn add_neighbour(&mut self, device: u32, ip: IpAddr, mac: Mac) -> Result<()> {
+        let mut message = neighbour_message(libc::RTM_NEWNEIGH, REPLACE, wire::family(ip).into(), device, 0);
         message.address(libc::NDA_DST, ip).attr(libc::NDA_LLADDR, &mac);
         self.socket.request(&format!("set the neighbour {ip}"), message)
     }
 
-    pub fn delete_neighbour(&mut self, device: u32, ip: Ipv4Addr) -> Result<()> {
-        let mut message = neighbour_message(libc::RTM_DELNEIGH, 0, libc::AF_INET, device, 0);
+    pub fn delete_neighbour(&mut self, device: u32, ip: IpAddr) -> Result<()> {
+        let mut message = neighbour_message(libc::RTM_DELNEIGH, 0, wire::family(ip).into(), device, 0);
         message.address(libc::NDA_DST, ip);
         gone_is_fine(self.socket.request(&format!("forget the neighbour {ip}"), message))
     }
 
     /// Says behind which machine a link-layer address of a VXLAN device is.
-    pub fn add_forwarding(&mut self, device: u32, mac: Mac, machine: Ipv4Addr) -> Result<()> {
+    pub fn add_forwarding(&mut self, device: u32, mac: Mac, machine: IpAddr) -> Result<()> {
         let mut message = neighbour_message(libc::RTM_NEWNEIGH, REPLACE, libc::AF_BRIDGE, device, NTF_SELF);
         message.attr(libc::NDA_LLADDR, &mac).address(libc::NDA_DST, machine);
         self.socket.request(&format!("forward to the machine {machine}"), message)
     }
 
-    pub fn delete_forwarding(&mut self, device: u32, mac: Mac, machine: Ipv4Addr) -> Result<()> {
+    pub fn delete_forwarding(&mut self, device: u32, mac: Mac, machine: IpAddr) -> Result<()> {
         let mut message = neighbour_message(libc::RTM_DELNEIGH, 0, libc::AF_BRIDGE, device, NTF_SELF);
         message.attr(libc::NDA_LLADDR, &mac).address(libc::NDA_DST, machine);
         gone_is_fine(self.socket.request(&format!("stop forwarding to the machine {machine}"), message))
@@ -285,11 +327,16 @@ fn link_of(payload: &[u8]) -> Option<Link> {
 
 fn address_message(kind: u16, flags: i32, address: &Address) -> Message {
     let mut message = Message::new(kind, flags);
-    message.raw(&[libc::AF_INET as u8, address.prefix, 0, address.scope]).raw(&address.index.to_ne_bytes());
+    // Who gives an address knows that it is free: it is used at once, without a second of asking around.
+    let flags = if address.ip.is_ipv6() { libc::IFA_F_NODAD as u8 } else { 0 };
+    message.raw(&[wire::family(address.ip), address.prefix, flags, address.scope]).raw(&address.index.to_ne_bytes());
     message.address(libc::IFA_LOCAL, address.ip).address(libc::IFA_ADDRESS, address.ip);
-    if address.prefix < 31 {
-        let broadcast = address.ip.to_bits() | !Cidr::around(address.ip, address.prefix).mask().to_bits();
-        message.address(libc::IFA_BROADCAST, Ipv4Addr::from_bits(broadcast));
+    if address.ip.is_ipv4() && address.prefix < 31 {
+        message.address(libc::IFA_BROADCAST, Cidr::around(address.ip, address.prefix).last());
+    }
+    // IPv6 takes no scope from us. An address that is valid for ever and preferred no more is the last choice as well (RFC 6724, rule 3).
+    if address.ip.is_ipv6() && address.scope == libc::RT_SCOPE_HOST {
+        message.attr(libc::IFA_CACHEINFO, [0, u32::MAX, 0, 0].map(u32::to_ne_bytes).as_flattened());
     }
     message
 }
@@ -307,7 +354,7 @@ fn route_message(kind: u16, flags: i32, route: &Route) -> Message {
     };
     let mut message = Message::new(kind, flags);
     message.raw(&[
-        libc::AF_INET as u8,
+        wire::family(route.to.base()),
         route.to.prefix(),
         0,
         0,
@@ -334,12 +381,14 @@ fn route_of(payload: &[u8]) -> Option<Route> {
     let header = payload.get(..12)?;
     let attributes = &payload[12..];
     let table = wire::find(attributes, libc::RTA_TABLE).and_then(wire::number).unwrap_or(u32::from(header[4]));
-    if table != u32::from(libc::RT_TABLE_MAIN) || header[0] != libc::AF_INET as u8 {
+    if table != u32::from(libc::RT_TABLE_MAIN) {
         return None;
     }
+    let everywhere =
+        [IpAddr::from([0; 4]), IpAddr::from([0u8; 16])].into_iter().find(|any| wire::family(*any) == header[0])?;
     let address = |kind| wire::find(attributes, kind).and_then(wire::address);
     Some(Route {
-        to: Cidr::around(address(libc::RTA_DST).unwrap_or(Ipv4Addr::UNSPECIFIED), header[1]),
+        to: Cidr::around(address(libc::RTA_DST).unwrap_or(everywhere), header[1]),
         device: wire::find(attributes, libc::RTA_OIF).and_then(wire::number),
         via: address(libc::RTA_GATEWAY),
         source: address(libc::RTA_PREFSRC),

@@ -102,16 +102,22 @@ impl Socket {
     }
 
     /// Sends one message and waits for the kernel's yes or no. `what` names the attempt in an error.
-    pub fn request(&mut self, what: &str, mut message: Message) -> Result<()> {
+    pub fn request(&mut self, what: &str, message: Message) -> Result<()> {
+        self.ask(what, message, |_| {})
+    }
+
+    /// The same for a question about one object, whose payload `answer` sees.
+    pub fn ask(&mut self, what: &str, mut message: Message, mut answer: impl FnMut(&[u8])) -> Result<()> {
         message.add_flags(libc::NLM_F_ACK);
         let sequence = self.next();
         self.send(what, message.seal(sequence))?;
         loop {
             let length = self.receive(what)?;
-            for got in wire::messages(&self.buffer[..length]) {
-                if got.sequence == sequence && got.kind == NLMSG_ERROR {
+            for got in wire::messages(&self.buffer[..length]).filter(|got| got.sequence == sequence) {
+                if got.kind == NLMSG_ERROR {
                     return verdict(what, got);
                 }
+                answer(got.payload);
             }
         }
     }

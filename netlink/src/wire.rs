@@ -1,7 +1,7 @@
 //! Netlink messages as bytes: a 16-byte header, a family's fixed part, and attributes in type-length-value form, padded to four bytes
 //! (netlink(7), and include/uapi/linux/netlink.h of the kernel).
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 /// Bytes before a message's payload: length, type, flags, sequence, port.
 pub const HEADER: usize = 16;
@@ -62,8 +62,8 @@ impl Message {
         self.attr(kind, &value.to_be_bytes())
     }
 
-    pub fn address(&mut self, kind: u16, value: Ipv4Addr) -> &mut Self {
-        self.attr(kind, &value.octets())
+    pub fn address(&mut self, kind: u16, value: IpAddr) -> &mut Self {
+        self.attr(kind, &crate::cidr::octets(value))
     }
 
     /// An attribute made of attributes.
@@ -140,10 +140,14 @@ pub fn number(bytes: &[u8]) -> Option<u32> {
     Some(u32::from_ne_bytes(bytes.get(..4)?.try_into().ok()?))
 }
 
-/// The leading four bytes as an address.
-pub fn address(bytes: &[u8]) -> Option<Ipv4Addr> {
-    let octets: [u8; 4] = bytes.get(..4)?.try_into().ok()?;
-    Some(Ipv4Addr::from(octets))
+/// Four or sixteen bytes as an address.
+pub fn address(bytes: &[u8]) -> Option<IpAddr> {
+    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or(<[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+}
+
+/// `AF_INET` or `AF_INET6`.
+pub fn family(address: IpAddr) -> u8 {
+    (if address.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 }) as u8
 }
 
 /// A text up to its NUL.

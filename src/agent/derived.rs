@@ -14,21 +14,23 @@ use skiff_network::policies::state::{Isolation, Member, Policies};
 use skiff_network::{Cidr, Peer, Protected, ServiceState, rules};
 use skiff_pods::Key;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// See the module.
 pub struct Derived {
-    /// This node's name.
-    node: String,
+    here: rules::Here,
     /// Up to where this is in step.
     taken: Tables,
     nodes: BTreeMap<String, Place>,
-    servers: Vec<Ipv4Addr>,
+    servers: Vec<IpAddr>,
     /// What no service may take over: the cluster's ranges, its nodes and its servers.
     protected: Protected,
     pub zone: Zone,
     pub rules: ServiceState,
+    /// By Service: the addresses for which this node answers on its segment.
+    pub announced: BTreeMap<Key, Vec<IpAddr>>,
+    pub health: super::health::Wanted,
     /// What is served to the outside.
     pub ingress: Table,
     /// What holds for the pods of this node.
@@ -40,7 +42,7 @@ pub struct Derived {
 /// Where a node is.
 #[derive(Debug, PartialEq)]
 struct Place {
-    addresses: Vec<Ipv4Addr>,
+    addresses: Vec<IpAddr>,
     /// None while it has no range of pods.
     peer: Option<Peer>,
 }
@@ -49,11 +51,14 @@ impl Place {
     fn of(node: &Node) -> Place {
         let addresses = || node.status.iter().flat_map(|status| status.addresses.iter().flatten());
         let peer = || {
-            Some(Peer {
+            let spec = node.spec.as_ref()?;
+            let ranges = spec.pod_cidrs.as_deref().unwrap_or(spec.pod_cidr.as_slice());
+            let peer = Peer {
                 name: node.metadata.name.clone()?,
-                node_ip: addresses().find(|a| a.type_ == "InternalIP")?.address.parse().ok()?,
-                pod_cidr: node.spec.as_ref()?.pod_cidr.as_ref()?.parse().ok()?,
-            })
+                node_ips: addresses().filter(|a| a.type_ == "InternalIP").flat_map(|a| a.address.parse()).collect(),
+                pod_cidrs: ranges.iter().flat_map(|range| range.parse()).collect(),
+            };
+            (!peer.node_ips.is_empty() && !peer.pod_cidrs.is_empty()).then_some(peer)
         };
         Place { addresses: addresses().filter_map(|a| a.address.parse().ok()).collect(), peer: peer() }
     }
@@ -63,7 +68,9 @@ impl Derived {
     /// Of no tables yet. `zone`: one without services. `ranges`: the cluster's.
     pub fn new(node: String, zone: Zone, ranges: Vec<Cidr>) -> Derived {
         Derived {
-            node,
+            here: rules::Here { node, zone: None },
+            announced: BTreeMap::new(),
+            health: BTreeMap::new(),
             taken: Tables::default(),
             nodes: BTreeMap::new(),
             servers: Vec::new(),
@@ -77,19 +84,25 @@ impl Derived {
     }
 
     /// Brings everything in step with the tables and with where the servers are.
-    pub fn follow(&mut self, now: &Tables, servers: &[Ipv4Addr]) {
+    pub fn follow(&mut self, now: &Tables, servers: &[IpAddr]) {
         self.follow_policies(now);
         let mut services = self.taken.services_changed(now);
         if self.follow_nodes(now, servers) {
             let external = |service: &&Key| now.desired.services.get(service).is_some_and(|s| rules::is_external(s));
             services.extend(now.desired.services.keys().filter(external).cloned());
         }
+        let own = now.nodes.get(&(String::new(), self.here.node.clone()));
+        let zone = own.and_then(|node| node.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone"));
+        if self.here.zone.as_ref() != zone {
+            self.here.zone = zone.cloned();
+            services.extend(now.desired.services.keys().cloned());
+        }
         for key in &services {
             // One that cannot be read must not keep the others from theirs.
             let _ = supervise::caught("service", &format!("{}/{}", key.0, key.1), || self.follow_service(key, now));
         }
-        let _ = supervise::caught("ingresses", &self.node, || {
-            ingress::follow(&mut self.ingress, &self.taken, now, &services, &self.node);
+        let _ = supervise::caught("ingresses", &self.here.node, || {
+            ingress::follow(&mut self.ingress, &self.taken, now, &services, &self.here.node);
         });
         self.taken = now.clone();
     }
@@ -97,8 +110,16 @@ impl Derived {
     fn follow_service(&mut self, key: &Key, now: &Tables) {
         let (namespace, name) = key;
         let (service, slices) = (now.desired.services.get(key), now.slices_of(key));
-        let ports = service.map(|service| rules::ports(service, &slices, &self.node, &self.protected));
+        let ports = service.map(|service| rules::ports(service, &slices, &self.here, &self.protected));
         self.rules.set(namespace, name, ports.unwrap_or_default());
+        match service.and_then(|service| rules::health(service, &slices, &self.here)) {
+            Some(check) => self.health.insert(key.clone(), check),
+            None => self.health.remove(key),
+        };
+        match service.filter(|service| skiff_api::ingress::announcer(service) == Some(&self.here.node)) {
+            Some(service) => self.announced.insert(key.clone(), rules::announceable(service, &self.protected)),
+            None => self.announced.remove(key),
+        };
         self.zone.set(namespace, name, service.map(|service| &**service), &slices);
     }
 
@@ -131,7 +152,7 @@ impl Derived {
     }
 
     /// True when other addresses are protected than before.
-    fn follow_nodes(&mut self, now: &Tables, servers: &[Ipv4Addr]) -> bool {
+    fn follow_nodes(&mut self, now: &Tables, servers: &[IpAddr]) -> bool {
         let mut moved = false;
         for ((_, name), _, after) in self.taken.nodes.differences(&now.nodes) {
             let place = after.map(|node| Place::of(node));
@@ -144,7 +165,7 @@ impl Derived {
             }
         }
         if moved {
-            let others = self.nodes.iter().filter(|(name, _)| **name != self.node);
+            let others = self.nodes.iter().filter(|(name, _)| **name != self.here.node);
             self.peers = Arc::new(others.filter_map(|(_, place)| place.peer.clone()).collect());
         }
         if !moved && self.servers == servers {
@@ -153,7 +174,7 @@ impl Derived {
         self.servers = servers.to_vec();
         let nodes = self.nodes.values().flat_map(|place| place.addresses.iter());
         let addresses = nodes.chain(servers).copied().collect();
-        let others = self.nodes.iter().filter(|(name, _)| **name != self.node);
+        let others = self.nodes.iter().filter(|(name, _)| **name != self.here.node);
         let others = others.flat_map(|(_, place)| place.addresses.iter().copied()).collect();
         let now = Protected { ranges: self.protected.ranges.clone(), addresses, others };
         let before = std::mem::replace(&mut self.protected, now);
@@ -166,7 +187,6 @@ fn uid(pod: &Pod) -> &str {
 }
 
 fn members(part: Option<&Arc<Vec<String>>>) -> BTreeSet<Member> {
-    // An address of the other family is none of an IPv4 network.
     part.into_iter().flat_map(|part| part.iter()).filter_map(|text| text.parse().ok()).collect()
 }
 
@@ -188,7 +208,7 @@ mod tests {
     }
 
     fn empty() -> Derived {
-        let zone = Zone::new("cluster.local", Some(Ipv4Addr::new(10, 43, 0, 10)));
+        let zone = Zone::new("cluster.local", Some(IpAddr::from([10, 43, 0, 10])));
         Derived::new("n0".into(), zone, vec!["10.42.0.0/15".parse().unwrap()])
     }
 
@@ -298,7 +318,7 @@ mod tests {
                     _ => tables.apply(&news, step, false),
                 }
                 if dice(10) == 0 {
-                    servers = vec![Ipv4Addr::new(192, 0, 2, dice(5) as u8)];
+                    servers = vec![IpAddr::new(192, 0, 2, dice(5) as u8)];
                 }
                 // Levels may be left out.
                 if dice(3) == 0 {

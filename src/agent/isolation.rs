@@ -9,7 +9,6 @@ use skiff_network::policies::allowed::{Allowed, Line, Peers, Ports};
 use skiff_network::policies::state::Isolation;
 use skiff_network::{Cidr, Protocol};
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 /// What policies go by of a pod. Pods of one template have the same.
@@ -98,22 +97,15 @@ fn peers(rule: &Rule) -> Vec<Peers> {
     }
 }
 
-/// None for a block of IPv6: no pod has such a peer.
+/// None for a block that cannot be read.
 fn addresses(peer: &Peer) -> Option<Peers> {
     match peer {
         Peer::Pods(pods) => Some(Peers::Group(pods.id().to_owned())),
         Peer::Block { cidr, except } => {
-            let except: Vec<Cidr> = except.iter().filter_map(|text| block(text)).collect();
-            Some(Peers::block(block(cidr)?, &except))
+            let except: Vec<Cidr> = except.iter().filter_map(|text| Cidr::lenient(text)).collect();
+            Some(Peers::block(Cidr::lenient(cidr)?, &except))
         }
     }
-}
-
-/// A range as the API takes it: bits beyond the prefix do not count.
-fn block(text: &str) -> Option<Cidr> {
-    let (address, prefix) = text.split_once('/')?;
-    let prefix = prefix.parse().ok().filter(|prefix| *prefix <= 32)?;
-    Some(Cidr::around(address.parse::<Ipv4Addr>().ok()?, prefix))
 }
 
 /// The numbers of a port; none where the pod calls none so.

@@ -20,9 +20,10 @@ fn shown(allowed: &Option<Arc<Allowed>>, names: &[(&str, Value)]) -> String {
         NetworkPolicy::new("d", &spec).selections()[0].id().to_owned()
     };
     let name = |group: &str| names.iter().find(|(_, peer)| id(peer) == group).map_or("?", |(name, _)| name).to_owned();
-    let range = |(first, last): &(u32, u32)| if first == last { first.to_string() } else { format!("{first}-{last}") };
-    let ranges = |all: &[(u32, u32)]| all.iter().map(range).collect::<Vec<_>>().join("+");
-    let address = |bits: u32| Ipv4Addr::from_bits(bits).to_string();
+    let range =
+        |(first, last): &(u128, u128)| if first == last { first.to_string() } else { format!("{first}-{last}") };
+    let ranges = |all: &[(u128, u128)]| all.iter().map(range).collect::<Vec<_>>().join("+");
+    let address = |bits: u128| std::net::Ipv6Addr::from_bits(bits).to_canonical().to_string();
     let line = |line: &Line| {
         let peers = match &line.peers {
             Peers::Anybody => "anybody".to_owned(),
@@ -84,7 +85,7 @@ fn recipes() {
         "open",
         "172.17.0.0-172.17.0.255+172.17.2.0-172.17.255.255 tcp:5978",
     );
-    check(&[out(json!([{"to": [{"ipBlock": {"cidr": "fd00::/8"}}]}]))], "open", "");
+    check(&[out(json!([{"to": [{"ipBlock": {"cidr": "fd00::/120"}}]}]))], "open", "fd00::-fd00::ff");
     // Out to a port by name: whoever calls one so.
     check(&[out(json!([{"ports": [{"port": "http"}]}]))], "open", "anybody tcp:as called");
     check(

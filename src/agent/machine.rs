@@ -8,14 +8,14 @@ use skiff_api::fencing::FENCES;
 use skiff_api::ingress::PORTS;
 use skiff_pods::{NodeCapacity, Pressure};
 use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::Path;
 
 /// What is known of the machine.
 #[derive(Clone, Debug)]
 pub struct Machine {
     node: String,
-    address: Ipv4Addr,
+    addresses: Vec<IpAddr>,
     labels: Vec<(String, String)>,
     /// On which Ingresses are served, with a comma between.
     ingress_ports: String,
@@ -45,7 +45,7 @@ fn read(path: &str) -> String {
 
 impl Machine {
     /// `dir`: where the agent keeps its data; what pods write is on the same disk.
-    pub fn read(options: &Options, address: Ipv4Addr, dir: &Path) -> Machine {
+    pub fn read(options: &Options, addresses: &[IpAddr], dir: &Path) -> Machine {
         let Options { node, labels, ingress, pressure, .. } = options;
         let memory = read("/proc/meminfo");
         let kib =
@@ -64,7 +64,7 @@ impl Machine {
         Machine {
             allocatable: pressure.allocatable(capacity),
             node: node.to_owned(),
-            address,
+            addresses: addresses.to_vec(),
             labels: labels.clone(),
             ingress_ports: [ingress.http, ingress.https]
                 .iter()
@@ -85,6 +85,11 @@ impl Machine {
     /// What pods can have of the machine.
     pub fn allocatable(&self) -> NodeCapacity {
         self.allocatable
+    }
+
+    fn addresses(&self) -> Value {
+        let own = self.addresses.iter().map(|ip| json!({"type": "InternalIP", "address": ip}));
+        own.chain([json!({"type": "Hostname", "address": self.node})]).collect()
     }
 
     /// The node's name.
@@ -133,7 +138,7 @@ impl Machine {
         json!({
             "capacity": amounts(self.cpu_millis, self.memory_bytes, self.disk_bytes),
             "allocatable": amounts(cpu_millis, memory_bytes, ephemeral_storage_bytes),
-            "addresses": [{"type": "InternalIP", "address": self.address.to_string()}, {"type": "Hostname", "address": self.node}],
+            "addresses": self.addresses(),
             "conditions": conditions,
             "nodeInfo": {
                 "architecture": arch, "operatingSystem": "linux", "osImage": self.os, "kernelVersion": self.kernel,
@@ -147,15 +152,23 @@ impl Machine {
 }
 
 /// The address from which this machine reaches `server`. Nothing is sent: a UDP socket that is connected knows its route.
-pub fn address_towards(server: &str) -> anyhow::Result<Ipv4Addr> {
-    let find = || -> std::io::Result<SocketAddr> {
-        let socket = UdpSocket::bind("0.0.0.0:0")?;
-        socket.connect(server)?;
-        socket.local_addr()
+pub fn address_towards(server: &str) -> anyhow::Result<IpAddr> {
+    let towards = |to: SocketAddr| {
+        let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
+        socket.connect(to)?;
+        std::io::Result::Ok(socket.local_addr()?.ip())
     };
-    match find().with_context(|| format!("finding the address towards {server}; give --node-ip"))? {
-        SocketAddr::V4(address) => Ok(*address.ip()),
-        SocketAddr::V6(address) => anyhow::bail!("the way to {server} is IPv6 ({address}); give an IPv4 --node-ip"),
+    // IPv4 where both lead there.
+    let found = server.to_socket_addrs().ok().and_then(|all| all.flat_map(towards).min());
+    found.with_context(|| format!("finding the address towards {server}: no route leads there; give --node-ip"))
+}
+
+/// The node's addresses: those that were `given`, or that towards the server.
+pub fn addresses(given: &[IpAddr], server: &str) -> anyhow::Result<Vec<IpAddr>> {
+    match given {
+        [] => Ok(vec![address_towards(server)?]),
+        [_] | [IpAddr::V4(_), IpAddr::V6(_)] | [IpAddr::V6(_), IpAddr::V4(_)] => Ok(given.to_vec()),
+        _ => anyhow::bail!("--node-ip names {given:?}: give at most one address of IPv4 and one of IPv6"),
     }
 }
 

@@ -10,8 +10,10 @@
 //!
 //! The pods outlive this process: a restarted agent finds them from the kernel and their records, before any server answers.
 
+pub mod checkup;
 mod derived;
 pub mod enrol;
+mod health;
 mod images;
 mod ingress;
 mod isolation;
@@ -35,14 +37,14 @@ use skiff_manager::supervise;
 use skiff_pods::{Directory, NodeCapacity, Pods, PodsConfig, PodsDeps, PressureConfig};
 use skiff_proto::fleet::Welcome;
 use skiff_runtime::{Runtime, RuntimeConfig};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 
 /// The machine's address towards the outside, as its default route has it.
-pub fn default_address() -> anyhow::Result<Ipv4Addr> {
-    machine::address_towards("192.0.2.1:9")
+pub fn default_address() -> anyhow::Result<IpAddr> {
+    machine::address_towards("192.0.2.1:9").or_else(|error| machine::address_towards("[2001:db8::1]:9").or(Err(error)))
 }
 
 /// How an agent is started.
@@ -53,8 +55,7 @@ pub struct Options {
     pub server: String,
     pub token: Option<String>,
     pub data_dir: PathBuf,
-    /// The address at which other nodes reach this one; found by the route to the server when not given.
-    pub node_ip: Option<Ipv4Addr>,
+    pub network: crate::network_args::NetworkArgs,
     /// Labels `key=value` for the node.
     pub labels: Vec<(String, String)>,
     /// Part of the names of control groups: two agents on one machine need two.
@@ -71,7 +72,7 @@ pub struct Options {
 }
 
 /// What the pods are told of this node and of the cluster.
-fn pods_config(options: &Options, welcome: &Welcome, node_ip: Ipv4Addr, capacity: NodeCapacity) -> PodsConfig {
+fn pods_config(options: &Options, welcome: &Welcome, node_ips: &[IpAddr], capacity: NodeCapacity) -> PodsConfig {
     PodsConfig {
         root_dir: options.data_dir.join("agent/pods"),
         volumes_dir: options.data_dir.join("agent/volumes"),
@@ -79,7 +80,7 @@ fn pods_config(options: &Options, welcome: &Welcome, node_ip: Ipv4Addr, capacity
         user_ranges: "/run/skiff-user-ranges".into(),
         log_dir: options.data_dir.join("logs"),
         node_name: options.node.clone(),
-        host_ips: vec![node_ip.to_string()],
+        host_ips: node_ips.iter().map(ToString::to_string).collect(),
         cluster_dns: vec![welcome.cluster_dns.clone()],
         cluster_domain: welcome.cluster_domain.clone(),
         capacity,
@@ -90,11 +91,17 @@ fn pods_config(options: &Options, welcome: &Welcome, node_ip: Ipv4Addr, capacity
 }
 
 /// Answers what servers ask this node, and tells them what it uses.
-fn answer(options: &Options, about: (Directory, Value), link: &link::Link, outside: &outside::Outside) {
+fn answer(
+    options: &Options,
+    about: (Directory, Value),
+    link: &link::Link,
+    outside: &outside::Outside,
+    checkup: axum::Router,
+) {
     let (silenced, counted) = (link.clone(), outside.clone());
     let silencing = Arc::new(move |how_long| silenced.fall_silent(how_long));
     let counting = Arc::new(move || counted.answered());
-    let answers = kubelet::Kubelet::new(&options.node, &options.data_dir, about, silencing, counting);
+    let answers = kubelet::Kubelet::new(&options.node, &options.data_dir, about, silencing, counting, checkup);
     let (measured, to) = (answers.clone(), link.clone());
     tokio::spawn(supervise::forever("usage", move || kubelet::tell_usage(measured.clone(), to.clone())));
     tokio::spawn(streams::serve(link.clone(), answers));
@@ -123,16 +130,13 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     skiff_runtime::private::dir(&dir).with_context(|| format!("making {}", dir.display()))?;
     let _only_one = machine::lock(&dir)?;
     let enrolled = enrol::enrol(&dir, &options.node, &options.server, options.token.as_deref()).await?;
-    let node_ip = match options.node_ip {
-        Some(ip) => ip,
-        None => machine::address_towards(&enrolled.servers[0])?,
-    };
+    let node_ips = machine::addresses(&options.network.node_ip, &enrolled.servers[0])?;
     let runtime = open_runtime(&options, &dir)?;
-    let machine = machine::Machine::read(&options, node_ip, &dir);
+    let machine = machine::Machine::read(&options, &node_ips, &dir);
     let token = options.token.as_deref().map(str::parse).transpose()?;
     let link = link::Link::start(dir.clone(), enrolled, machine.clone(), token)?;
     let welcome = link.welcome(&dir).await?;
-    let network = wiring::network(&options, &dir, node_ip, &welcome).await?;
+    let network = wiring::network(&options, &dir, &node_ips, &welcome).await?;
     let (desired_in, desired) = watch::channel(Arc::default());
     let (reports_in, reports) = mpsc::channel(1024);
     let deps = PodsDeps {
@@ -142,16 +146,19 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         images: Arc::new(images::ClusterImages::new(runtime.images().clone(), link.clone())),
         lease: link.lease(),
     };
-    let config = pods_config(&options, &welcome, node_ip, machine.allocatable());
+    let config = pods_config(&options, &welcome, &node_ips, machine.allocatable());
     let settings = kubelet::settings(&config);
     let pods = Pods::start(config, deps, desired, reports_in).await?;
-    let ranges: Vec<_> =
-        [&welcome.cluster_cidr, &welcome.service_cidr].into_iter().filter_map(|text| text.parse().ok()).collect();
-    let names = names::start(&welcome).await?;
-    let outside = outside::start(options.ingress)?;
+    let ranges: Vec<_> = [&welcome.cluster_cidr, &welcome.service_cidr]
+        .into_iter()
+        .flat_map(|all| all.split(','))
+        .flat_map(str::parse)
+        .collect();
+    let names = names::start(&welcome, &options.network.dns_upstream).await?;
+    let outside = outside::start(options.ingress, options.network.ingress_proxy_protocol_from.clone())?;
     tokio::spawn(outside.clone().tell(link.clone()));
     tokio::spawn(link.clone().report(reports));
-    answer(&options, (pods.streams().clone(), settings), &link, &outside);
+    answer(&options, (pods.streams().clone(), settings), &link, &outside, checkup::route(&network, &names, &dir));
     let (following, node) = (link.clone(), options.node.clone());
     let desired_in = Arc::new(desired_in);
     let follow = move || {
@@ -161,7 +168,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     tokio::spawn(supervise::forever("wiring", follow));
     link.ready();
     tokio::spawn(images::tell(runtime.images().clone(), link.clone()));
-    tracing::info!(node = options.node, %node_ip, pod_cidr = welcome.pod_cidr, "this node runs");
+    tracing::info!(node = options.node, ?node_ips, pod_cidr = welcome.pod_cidr, "this node runs");
     machine::wait_for_signal().await;
     link.goodbye().await;
     Ok(())

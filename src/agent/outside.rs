@@ -15,9 +15,10 @@ pub struct Outside {
 }
 
 /// Serves nothing yet, and takes no port.
-pub fn start(ports: Ports) -> anyhow::Result<Outside> {
+pub fn start(ports: Ports, relays: Vec<skiff_network::Cidr>) -> anyhow::Result<Outside> {
+    let relays = Arc::new(move |from| relays.iter().any(|range| range.contains(from)));
     let (table, follower) = watch::channel(Arc::default());
-    Ok(Outside { table: Arc::new(table), server: Arc::new(Server::start(ports, Bounds::default(), follower)?) })
+    Ok(Outside { table: Arc::new(table), server: Arc::new(Server::start(ports, Bounds::default(), relays, follower)?) })
 }
 
 impl Outside {

@@ -9,10 +9,11 @@ use super::reached;
 use anyhow::Context as _;
 use futures_util::future::BoxFuture;
 use skiff_network::policies::state::Policies;
-use skiff_network::{Config, Network, Overlay, Peer, ServiceState};
+use skiff_network::{Cidr, Config, Network, Peer, Ranges, ServiceState, Wishes};
 use skiff_pods::{Desired, HostPort, PodIdentity, PodNetwork, TokenRequest, TokenSource};
 use skiff_proto::fleet as pb;
-use std::net::Ipv4Addr;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,22 +26,27 @@ const RETRY: Duration = Duration::from_millis(500);
 pub async fn network(
     options: &Options,
     dir: &Path,
-    node_ip: Ipv4Addr,
+    node_ips: &[IpAddr],
     welcome: &pb::Welcome,
 ) -> anyhow::Result<Network> {
-    let cidr = |text: &str, what: &str| {
-        text.parse::<skiff_network::Cidr>().map_err(|e| anyhow::anyhow!("the {what} {text:?} from the server: {e}"))
+    let all = |text: &str| Cidr::of_each_family(text).context("the cluster's ranges, as the server tells them");
+    let like = |pods: Cidr, text: &str| {
+        let found = all(text)?.into_iter().find(|range| range.is_of_family(pods.base()));
+        found.with_context(|| {
+            format!("this node's pods have {pods}, the cluster has only {text}: give every server the same ranges")
+        })
+    };
+    let ranges = |pods| {
+        Ok(Ranges { pods, cluster: like(pods, &welcome.cluster_cidr)?, services: like(pods, &welcome.service_cidr)? })
     };
     let config = Config {
         node: options.node.clone(),
-        pod_cidr: cidr(&welcome.pod_cidr, "node's pod range")?,
-        cluster_cidr: cidr(&welcome.cluster_cidr, "cluster's pod range")?,
-        service_cidr: cidr(&welcome.service_cidr, "service range")?,
-        node_ip,
-        mtu: None,
+        ranges: all(&welcome.pod_cidr)?.into_iter().map(ranges).collect::<anyhow::Result<_>>()?,
+        node_ips: node_ips.to_vec(),
+        mtu: options.network.mtu,
         dns_ip: Some(welcome.cluster_dns.parse().context("the cluster DNS address from the server")?),
         state_dir: dir.join("network"),
-        overlay: Overlay::Auto,
+        overlay: options.network.overlay(),
     };
     tokio::task::spawn_blocking(move || Network::start(config)).await?.context("starting the node's network")
 }
@@ -54,21 +60,25 @@ impl PodNetwork for PodLinks {
         pod: PodIdentity,
         netns: PathBuf,
         ports: Vec<HostPort>,
-    ) -> BoxFuture<'static, Result<Ipv4Addr, String>> {
+        [ingress_bandwidth, egress_bandwidth]: [Option<u64>; 2],
+    ) -> BoxFuture<'static, Result<Vec<IpAddr>, String>> {
         let network = self.0.clone();
         Box::pin(async move {
-            let ports = ports
+            let host_ports = ports
                 .into_iter()
                 .filter_map(|p| {
                     Some(skiff_network::HostPort {
-                        host_ip: p.host_ip.parse().ok().filter(|ip: &Ipv4Addr| !ip.is_unspecified()),
+                        host_ip: p.host_ip.parse().ok(),
                         host_port: p.host_port,
                         container_port: p.container_port,
                         protocol: skiff_network::Protocol::named(Some(&p.protocol))?,
                     })
                 })
                 .collect();
-            network.attach(&pod.uid, &netns, ports).await.map_err(|e| format!("{e:#}"))
+            network
+                .attach(&pod.uid, &netns, Wishes { host_ports, ingress_bandwidth, egress_bandwidth })
+                .await
+                .map_err(|e| format!("{e:#}"))
         })
     }
     fn detach(&self, uid: String) -> BoxFuture<'static, Result<(), String>> {
@@ -103,11 +113,14 @@ pub async fn follow(
     link: Link,
     (network, names, outside, pods): (Network, Names, Outside, Arc<watch::Sender<Arc<Desired>>>),
     node: String,
-    ranges: Vec<skiff_network::Cidr>,
+    ranges: Vec<Cidr>,
 ) {
     let mut tables = link.tables();
     let mut derived = Derived::new(node, names.empty.clone(), ranges);
     let mut in_force = InForce::default();
+    let mut checks = super::health::Checks::default();
+    let announced = watch::Sender::default();
+    tokio::spawn(announce(network.clone(), announced.subscribe()));
     loop {
         let now = tables.borrow_and_update().clone();
         if now.desired.synced {
@@ -132,10 +145,30 @@ pub async fn follow(
                     changed = tables.changed() => if changed.is_err() { return } else { continue },
                 }
             }
+            let ips: BTreeSet<_> = derived.announced.values().flatten().copied().collect();
+            announced.send_if_modified(|before| std::mem::replace(before, ips) != *before);
+            checks.follow(&derived.health);
             link.set_applied(now.desired.revision);
         }
         if tables.changed().await.is_err() {
             return;
+        }
+    }
+}
+
+/// Answers for the addresses of load balancers, as long as somebody says which.
+async fn announce(network: Network, mut wanted: watch::Receiver<BTreeSet<IpAddr>>) {
+    let mut said = None;
+    loop {
+        let ips = wanted.borrow_and_update().clone();
+        let some = !ips.is_empty();
+        let failure = network.announce(ips).await.err().map(|error| format!("{error:#}"));
+        if failure != said {
+            said = failure.inspect(|why| tracing::warn!("a load balancer is not reached here, trying again: {why}"));
+        }
+        tokio::select! {
+            changed = wanted.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(skiff_network::ANNOUNCE_EVERY), if some => {}
         }
     }
 }
@@ -183,6 +216,6 @@ impl InForce {
 }
 
 /// The addresses of `host:port`s, where they are given as such.
-fn addresses(servers: &[String]) -> Vec<Ipv4Addr> {
-    servers.iter().filter_map(|server| server.rsplit_once(':')?.0.parse().ok()).collect()
+fn addresses(servers: &[String]) -> Vec<IpAddr> {
+    servers.iter().filter_map(|server| Some(server.parse::<std::net::SocketAddr>().ok()?.ip())).collect()
 }

@@ -24,6 +24,7 @@ pub struct Shape {
     pub tied: bool,
     /// Pods reach what this machine reaches.
     pub uplink: bool,
+    pub families: super::families::Families,
     /// For every server and agent.
     pub registries: PullArgs,
 }
@@ -84,6 +85,7 @@ impl Cluster {
 
     /// The cluster's keys are made here, before any server runs: so tokens and the kubeconfig exist from the start.
     fn spawn_all(host: &Host, dir: &Path, shape: &Shape) -> anyhow::Result<Api> {
+        let families = shape.families.kept_in(dir)?;
         let files = Files::new(dir.join("s1"))?;
         if !files.has_cluster() {
             files.found()?;
@@ -92,16 +94,17 @@ impl Cluster {
         let ca = Ca::load(pair)?;
         let (agent, server) = (Token::generate(ca.hash()?, Role::Agent), Token::generate(ca.hash()?, Role::Server));
         write_kubeconfig(host, dir)?;
-        let first = format!("{}:6443", host.address("s1")?);
+        let first = std::net::SocketAddr::new(families.addresses(host.address("s1")?)[0], 6443).to_string();
         // Where people on this machine reach the API, and with it the registry.
         let front = format!("127.0.0.1:{}", host.port());
         for n in 1..=shape.servers {
             let name = format!("s{n}");
-            let address = host.address(&name)?.to_string();
+            let address = families.addresses(host.address(&name)?)[0].to_string();
             let data = dir.join(&name).display().to_string();
             let mut argv =
                 words(&["server", "--name", &name, "--data-dir", &data, "--advertise", &address, "--no-agent"])?;
             argv.extend(["--registry-name".into(), front.clone()]);
+            argv.extend(families.ranges(host.address(&name)?));
             let secret = if n == 1 {
                 (secrets::BOOTSTRAP_TOKENS.1, format!("{agent},{server}"))
             } else {
@@ -113,21 +116,10 @@ impl Cluster {
         }
         for n in 1..=shape.agents {
             let name = format!("a{n}");
-            let address = host.address(&name)?.to_string();
             let (data, cgroup) = (dir.join(&name).display().to_string(), host.cgroup(&name));
-            let mut argv = words(&[
-                "agent",
-                "--server",
-                &first,
-                "--node-name",
-                &name,
-                "--node-ip",
-                &address,
-                "--data-dir",
-                &data,
-                "--cgroup",
-                &cgroup,
-            ])?;
+            let mut argv =
+                words(&["agent", "--server", &first, "--node-name", &name, "--data-dir", &data, "--cgroup", &cgroup])?;
+            argv.extend(families.addresses(host.address(&name)?).iter().map(|ip| format!("--node-ip={ip}")));
             // Memory and disk are this machine's, and whoever works at it has most of them.
             argv.extend(pressure::arguments(&PressureConfig::none()));
             argv.extend(shape.registries.arguments());

@@ -14,6 +14,7 @@ pub mod build;
 pub mod cluster;
 pub mod container;
 pub mod demo;
+pub mod families;
 pub mod kube;
 pub mod pressure;
 pub mod run;

@@ -2,13 +2,17 @@
 
 use crate::commands::access::AccessArgs;
 use crate::commands::pressure::PressureArgs;
+use crate::network_args::NetworkArgs;
 use crate::registries::PullArgs;
 use crate::{agent, server};
 use anyhow::Context as _;
 use skiff_identity::Hidden;
 use skiff_ingress::Ports;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+
+/// So many addresses of each range of the pool are used.
+const POOL_MAX: u64 = 4096;
 
 /// Run a server of the cluster: store, API, controllers, scheduler.
 #[derive(clap::Args, Debug)]
@@ -40,12 +44,23 @@ pub struct ServerArgs {
     /// A further name or address for the API's certificate
     #[arg(long)]
     tls_san: Vec<String>,
-    /// The range of pods' addresses
+    /// The range of pods' addresses: IPv4, IPv6, or one of each with a comma between
     #[arg(long, default_value = "10.42.0.0/16")]
     cluster_cidr: String,
-    /// The range of Services' addresses
+    /// The range of Services' addresses, in the same families
     #[arg(long, default_value = "10.43.0.0/16")]
     service_cidr: String,
+    /// The prefix of a new node's part of the pods' IPv4 addresses
+    #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u8).range(8..=30))]
+    node_cidr_mask_size_ipv4: u8,
+    /// The same for IPv6
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u8).range(8..=126))]
+    node_cidr_mask_size_ipv6: u8,
+    /// Ranges of the nodes' own subnet that nobody else uses, for Services with the loadBalancerClass skiff.dev/pool; the same on every server
+    #[arg(long, value_delimiter = ',', value_name = "CIDR")]
+    load_balancer_pool: Vec<skiff_network::Cidr>,
+    #[command(flatten)]
+    network: NetworkArgs,
     /// Static tokens: lines of token,user,uid,"group1,group2"
     #[arg(long)]
     token_auth_file: Option<PathBuf>,
@@ -116,9 +131,8 @@ pub struct AgentArgs {
     /// The node's name [default: the host name]
     #[arg(long)]
     node_name: Option<String>,
-    /// The address at which other nodes reach this one [default: that towards the server]
-    #[arg(long)]
-    node_ip: Option<Ipv4Addr>,
+    #[command(flatten)]
+    network: NetworkArgs,
     /// Where everything is kept
     #[arg(long, default_value = "/var/lib/skiff")]
     data_dir: PathBuf,
@@ -152,18 +166,30 @@ impl ServerArgs {
         let advertise = match self.advertise {
             Some(address) => address,
             None if !self.listen.ip().is_unspecified() => self.listen.ip(),
-            None => IpAddr::V4(agent::default_address()?),
+            None => agent::default_address()?,
         };
+        let mut listen = self.listen;
+        // "Everywhere" is to hold where this server says that it is.
+        if advertise.is_ipv6() && listen.ip().is_unspecified() {
+            listen.set_ip(IpAddr::from([0u16; 8]));
+        }
         Ok(server::Options {
             name: self.name.map_or_else(host_name, Ok)?,
             data_dir: self.data_dir,
-            listen: self.listen,
+            listen,
             advertise,
             peer_port: self.peer_port,
             join: self.join.zip(self.token.map(|token| token.0)),
             tls_san: self.tls_san,
             cluster_cidr: self.cluster_cidr,
             service_cidr: self.service_cidr,
+            balancer_pool: self
+                .load_balancer_pool
+                .iter()
+                .flat_map(|range| (0..POOL_MAX).map_while(|n| range.nth(n)))
+                .collect(),
+            node_prefixes: [self.node_cidr_mask_size_ipv4, self.node_cidr_mask_size_ipv6],
+            network: self.network,
             token_file: self.token_auth_file,
             admission: self.access.admission(),
             requests: self.access.requests(),
@@ -199,7 +225,7 @@ impl AgentArgs {
             server: self.server,
             token: self.token.map(|token| token.0),
             data_dir: self.data_dir,
-            node_ip: self.node_ip,
+            network: self.network,
             labels: self.node_label.iter().map(label).collect::<Result<_, _>>()?,
             cgroup: self.cgroup,
             registries: self.registries,

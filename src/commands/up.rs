@@ -16,6 +16,9 @@ pub struct UpArgs {
     /// Nodes that run pods
     #[arg(long, default_value_t = 2)]
     agents: usize,
+    /// Which addresses nodes, pods and Services have; only IPv4 leads beyond this machine [default: ipv4]
+    #[arg(long)]
+    ip_family: Option<super::families::Families>,
     /// Where the cluster is kept
     #[arg(long, default_value_os_t = default_dir())]
     dir: PathBuf,
@@ -42,6 +45,14 @@ pub struct StatusArgs {
 
 pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
     let begun = std::time::Instant::now();
+    if let Some(wanted) = args.ip_family.filter(|_| args.dir.exists()) {
+        let has = wanted.kept_in(&args.dir)?;
+        anyhow::ensure!(
+            has == wanted,
+            "the cluster in {} is {has:?}: for other families, `skiff down` first (which removes its data)",
+            args.dir.display()
+        );
+    }
     let cluster = match Cluster::open(&args.dir) {
         // It runs: what died is started again.
         Ok(cluster) => {
@@ -64,6 +75,7 @@ pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
                 agents: args.agents,
                 tied: false,
                 uplink: true,
+                families: args.ip_family.unwrap_or_default(),
                 registries: args.registries,
             };
             Cluster::start(&shape).await?

@@ -21,6 +21,7 @@ mod node;
 mod node_api;
 mod nodes;
 mod placer;
+mod ranges;
 mod renew;
 mod reports;
 mod revoked;
@@ -78,6 +79,12 @@ pub struct Options {
     pub tls_san: Vec<String>,
     pub cluster_cidr: String,
     pub service_cidr: String,
+    /// Of a node's part of the pods' addresses: for IPv4 and for IPv6.
+    pub node_prefixes: [u8; 2],
+    /// Addresses that load balancers may have for themselves.
+    pub balancer_pool: Vec<IpAddr>,
+    /// Of this machine's node.
+    pub network: crate::network_args::NetworkArgs,
     pub token_file: Option<PathBuf>,
     /// Whose tokens are taken beside the cluster's own.
     pub sign_in: SignInOptions,
@@ -129,7 +136,7 @@ pub(crate) struct Shared {
     pub authority: authority::Authority,
     pub files: Files,
     pub store: Store,
-    pub service_cidr: Cidr,
+    pub ranges: ranges::Ranges,
     pub images: images::Images,
     /// The keys that seal Secrets, and the store as the API sees it: with them.
     pub sealing: sealing::Keeper,
@@ -144,8 +151,8 @@ pub(crate) struct Shared {
 
 impl Shared {
     /// The address of cluster DNS: the tenth of the Services' range.
-    fn cluster_dns(&self) -> Ipv4Addr {
-        self.service_cidr.nth(10)
+    fn cluster_dns(&self) -> IpAddr {
+        self.ranges.services[0].nth(10)
     }
 
     /// Where every server's API is.
@@ -162,15 +169,15 @@ fn peer_pem(bundle: &str, own: skiff_identity::Pair) -> PeerPem {
 /// Runs a server until it is told to stop.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let stop = CancellationToken::new();
-    let service_cidr = parse_cidr(&options.service_cidr).context("--service-cidr")?;
-    let cluster_cidr = parse_cidr(&options.cluster_cidr).context("--cluster-cidr")?;
+    let ranges =
+        ranges::Ranges::read(&options.cluster_cidr, &options.service_cidr, options.node_prefixes, options.advertise)?;
     let files = Files::new(options.data_dir.clone())?;
     let listener = listen(options.listen, "the API (is another server running there?)")?;
     listener.set_nonblocking(true)?;
     let peer_listener = listen(SocketAddr::new(options.listen.ip(), options.peer_port), "the other servers")?;
-    let subject = subject(&options, service_cidr)?;
-    let shared = Arc::new(take_part(&options, files, &subject, peer_listener, service_cidr).await?);
-    let api = start_api(&shared, listener, cluster_cidr, stop.clone()).await?;
+    let subject = subject(&options, ranges.services[0])?;
+    let shared = Arc::new(take_part(&options, files, &subject, peer_listener, ranges).await?);
+    let api = start_api(&shared, listener, stop.clone()).await?;
     files_for_people(&shared)?;
     keep_credentials(&shared, &subject);
     let client = api.client(UserInfo::apiserver());
@@ -210,7 +217,7 @@ async fn take_part(
     files: Files,
     subject: &Subject,
     peer_listener: std::net::TcpListener,
-    service_cidr: Cidr,
+    ranges: ranges::Ranges,
 ) -> anyhow::Result<Shared> {
     let peers = join::prepare(options, &files).await?;
     let authority =
@@ -240,7 +247,7 @@ async fn take_part(
         authority,
         files,
         store: store.clone(),
-        service_cidr,
+        ranges,
         images,
         sealing: keeper,
         objects: Objects::new(store, sealing),
@@ -269,7 +276,8 @@ fn api_config(shared: &Shared) -> anyhow::Result<ApiConfig> {
     config.authorizers = options.authorizers.clone();
     config.admission = options.admission.clone();
     config.audit = options.audit.clone();
-    config.service_cidr = shared.service_cidr;
+    config.service_cidr = shared.ranges.services[0];
+    config.second_service_cidr = shared.ranges.services.get(1).copied();
     config.anonymous = options.anonymous;
     config.ca_pem = shared.authority.bundle();
     config.trust = Some(shared.authority.trust().clone());
@@ -288,7 +296,6 @@ fn api_config(shared: &Shared) -> anyhow::Result<ApiConfig> {
 async fn start_api(
     shared: &Arc<Shared>,
     listener: std::net::TcpListener,
-    cluster_cidr: Cidr,
     stop: CancellationToken,
 ) -> anyhow::Result<ApiServer> {
     let options = &shared.options;
@@ -343,7 +350,8 @@ async fn start_api(
             ca: shared.authority.bundle(),
             eviction_grace_ms: options.eviction_grace_ms,
             event_ttl_seconds: 3600,
-            cluster_cidr: (cluster_cidr.base, cluster_cidr.bits),
+            balancer_pool: options.balancer_pool.clone(),
+            pod_ranges: shared.ranges.pods.clone(),
         };
         let (name, bundles) = (options.name.clone(), shared.authority.bundles());
         let candidate = Candidate { name, api: api.clone(), view, changes, settings, bundles };
@@ -364,7 +372,7 @@ fn subject(options: &Options, service_cidr: Cidr) -> anyhow::Result<Subject> {
         ["localhost", "kubernetes", "kubernetes.default", "kubernetes.default.svc"].map(String::from).to_vec();
     names.push("kubernetes.default.svc.cluster.local".into());
     names.push(options.name.clone());
-    let mut addresses = vec![options.advertise, IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(service_cidr.nth(1))];
+    let mut addresses = vec![options.advertise, IpAddr::from(Ipv4Addr::LOCALHOST), service_cidr.nth(1)];
     for san in &options.tls_san {
         match san.parse() {
             Ok(address) => addresses.push(address),
@@ -396,9 +404,4 @@ async fn wait_for_signal(store: &Store) {
         // The process goes on no longer than its replica: what supervises it starts it again.
         _ = failure.wait_for(Option::is_some) => {}
     }
-}
-
-/// `10.43.0.0/16`, at most a /8 and at least a /30.
-fn parse_cidr(text: &str) -> anyhow::Result<Cidr> {
-    text.parse().map_err(|e| anyhow::anyhow!("{text:?} is not a range like 10.43.0.0/16: {e}"))
 }

@@ -59,10 +59,10 @@ async fn start(shared: &Shared, client: &Client) -> anyhow::Result<tokio::proces
 fn arguments(options: &Options) -> Vec<std::ffi::OsString> {
     let Options { name, data_dir, listen, advertise, .. } = options;
     let server = format!("127.0.0.1:{}", listen.port());
-    let advertise = advertise.to_string();
-    let words = ["agent", "--server", &server, "--node-name", name, "--node-ip", &advertise, "--data-dir"];
+    let words = ["agent", "--server", &server, "--node-name", name, "--data-dir"];
     let mut arguments: Vec<std::ffi::OsString> = words.iter().map(Into::into).collect();
     arguments.push(data_dir.into());
+    arguments.extend(options.network.arguments(*advertise).into_iter().map(Into::into));
     let pids = format!("--pod-pids-limit={}", options.pod_pids_limit);
     let registries = options.registries.arguments();
     let sysctls = options.allowed_unsafe_sysctls.iter().map(|name| format!("--allowed-unsafe-sysctls={name}"));
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn the_agent_is_told_what_the_server_was_told() {
-        let typed = "skiff server --name m --advertise 192.0.2.1 --listen 0.0.0.0:7443 --data-dir /d --pod-pids-limit 77 \
+        let typed = "skiff server --name m --advertise 192.0.2.1 --listen 0.0.0.0:7443 --data-dir /d --overlay vxlan --mtu 1400 --dns-upstream ::1 --dns-upstream corp=192.0.2.9:54 --pod-pids-limit 77 \
             --allowed-unsafe-sysctls kernel.msg*,net.core.somaxconn --insecure-registry a:1 --insecure-registry b:2 \
             --ingress-http-port 8080 --ingress-https-port 0 --registry-ca c:3=ca.crt --image-credential-provider-config /p.yaml --image-credential-provider-bin-dir /p \
             --eviction-hard memory.available<1Gi --system-reserved cpu=250m --eviction-pressure-transition-period 7s --image-gc-high-threshold 90";
@@ -94,7 +94,9 @@ mod tests {
         let Cli { command: crate::cli::Command::Agent(args), .. } = Cli::parse_from(words) else { panic!() };
         let agent = args.options().unwrap();
         assert_eq!((agent.node.as_str(), agent.server.as_str(), agent.pod_pids_limit), ("m", "127.0.0.1:7443", 77));
-        assert_eq!((agent.node_ip, agent.data_dir), ("192.0.2.1".parse().ok(), "/d".into()));
+        assert_eq!((&agent.network.node_ip[..], agent.data_dir), (&[server.advertise][..], "/d".into()));
+        assert_eq!((agent.network.overlay(), agent.network.mtu), (skiff_network::Overlay::Vxlan, Some(1400)));
+        assert_eq!(agent.network.dns_upstream, server.network.dns_upstream);
         assert_eq!(agent.allowed_unsafe_sysctls, ["kernel.msg*", "net.core.somaxconn"]);
         assert_eq!(agent.registries.hosts.insecure, ["a:1", "b:2"]);
         assert_eq!(agent.registries, server.registries);

@@ -242,9 +242,14 @@ mod tests {
         create("serviceaccounts", json!({"metadata": {"name": "a"}})).await;
         let uids = [create("pods", pod("urgent", "")).await, create("pods", pod("victim", "n1")).await];
         let (view, _, changes) = skiff_view::SharedView::new();
-        let cluster_cidr = ([10, 42, 0, 0].into(), 16);
-        let settings =
-            skiff_reconcile::Settings { ca: "".into(), eviction_grace_ms: 0, event_ttl_seconds: 60, cluster_cidr };
+        let pod_ranges = vec![skiff_reconcile::PodRange::of([10, 42, 0, 0], 16)];
+        let settings = skiff_reconcile::Settings {
+            ca: "".into(),
+            eviction_grace_ms: 0,
+            event_ttl_seconds: 60,
+            balancer_pool: Vec::new(),
+            pod_ranges,
+        };
         let (term, liveness) = (api.store().leadership().borrow().term, tokio::sync::watch::channel(Arc::default()).1);
         (
             Leading {

@@ -47,11 +47,17 @@ fn view(is_marked: bool) -> View {
 }
 
 fn plan(state: &NodeLiveness, is_marked: bool) -> Plan {
-    let cluster_cidr = ([10, 42, 0, 0].into(), 16);
+    let pod_ranges = vec![skiff_reconcile::PodRange::of([10, 42, 0, 0], 16)];
     let context = Context {
         view: &view(is_marked),
         now: Timestamp::from_second(1_000_000).expect("a time"),
-        settings: &Settings { ca: String::new(), eviction_grace_ms: 0, event_ttl_seconds: 0, cluster_cidr },
+        settings: &Settings {
+            ca: String::new(),
+            eviction_grace_ms: 0,
+            event_ttl_seconds: 0,
+            balancer_pool: Vec::new(),
+            cluster_cidr,
+        },
         liveness: &Liveness([("n".into(), state.clone()), ("other".into(), NodeLiveness::Live)].into()),
         usage: &Default::default(),
     };

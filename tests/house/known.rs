@@ -20,6 +20,7 @@ pub const ELSEWHERE: &[(&str, &[&str])] = &[
     // Reviews, which webhooks are asked and answer with.
     ("api/src/admission/review.rs", &["patch"]),
     ("api/src/custom/conversion.rs", &["result.status", "result.message"]),
+    ("src/commands/bench/api/webhook.rs", &["request.uid"]),
     // The claims of tokens.
     ("controller/apiserver/src/auth/authenticate.rs", &["jti"]),
     ("controller/apiserver/src/auth/oidc/", &[]),

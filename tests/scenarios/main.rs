@@ -12,6 +12,7 @@ mod certificates;
 mod choices;
 mod container;
 mod debug;
+mod families;
 mod fencing;
 mod first_hour;
 mod helm;
@@ -98,6 +99,8 @@ fn main() {
         alone("certificates_are_renewed_while_everything_runs", certificates::renewal),
         alone("a_node_that_runs_short_ends_who_took_most", pressure::nodes).with_ignored_flag(!(busybox && kubectl)),
         alone("a_cluster_that_sealed_nothing_is_sealed_later", sealing::sealed_later),
+        alone("families: dual_stack", families::dual).with_ignored_flag(!(busybox && kubectl)),
+        alone("families: ipv6_alone", families::ipv6).with_ignored_flag(!(busybox && kubectl)),
         hurt("secrets_lie_sealed_and_their_keys_are_exchanged", sealing::rotation),
         alone("the_authority_is_exchanged_while_everything_runs", authority::rotation),
         with("status_restarts_what_died", machine::status_restarts),

@@ -152,7 +152,8 @@ impl World {
             ca: "the authority".into(),
             eviction_grace_ms: 1500,
             event_ttl_seconds: 86_400,
-            cluster_cidr: ([10, 42, 0, 0].into(), 16),
+            balancer_pool: Vec::new(),
+            pod_ranges: vec![skiff_reconcile::PodRange::of([10, 42, 0, 0], 16)],
         };
         let mut rng = Rng::new(seed);
         let feed = Feed::new(api.objects().clone());

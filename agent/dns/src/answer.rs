@@ -60,13 +60,19 @@ pub fn encode(message: &Message, udp_bytes: Option<u16>) -> Option<Vec<u8>> {
     }
 }
 
+/// The same for a question that came over UDP, which is read again only where the answer is long.
+pub fn datagram(message: &Message, question: &[u8]) -> Option<Vec<u8>> {
+    let short = message.to_vec().ok().filter(|bytes| bytes.len() <= usize::from(UDP_BYTES_PLAIN));
+    short.or_else(|| encode(message, Some(udp_bytes(question))))
+}
+
 /// How much the asker takes over UDP.
 pub fn udp_bytes(question: &[u8]) -> u16 {
     let offered = Message::from_vec(question).ok().and_then(|asked| asked.edns).map(|edns| edns.max_payload());
     offered.unwrap_or(UDP_BYTES_PLAIN).clamp(UDP_BYTES_PLAIN, UDP_BYTES_MAX)
 }
 
-fn reply_to(asked: &Message) -> Message {
+pub(crate) fn reply_to(asked: &Message) -> Message {
     let mut reply = Message::response(asked.metadata.id, asked.metadata.op_code);
     reply.metadata.recursion_desired = asked.metadata.recursion_desired;
     reply.metadata.checking_disabled = asked.metadata.checking_disabled;
@@ -123,9 +129,9 @@ fn add(zone: &Zone, reply: &mut Message, name: &Name, mut records: Vec<RData>, t
     }
     for record in &records {
         // Who is sent to another name needs its address next (RFC 2782).
-        if let RData::SRV(srv) = record
-            && let Found::Records(addresses) = zone.find(&srv.target, RecordType::A)
-        {
+        let RData::SRV(srv) = record else { continue };
+        for kind in [RecordType::A, RecordType::AAAA] {
+            let Found::Records(addresses) = zone.find(&srv.target, kind) else { continue };
             for address in addresses {
                 let extra = Record::from_rdata(srv.target.clone(), TTL_S, address);
                 if !reply.additionals.contains(&extra) {

@@ -5,17 +5,20 @@
 //!
 //! - [`zone::Zone`] is what the cluster's names mean, built from Services and EndpointSlices. Pure.
 //! - [`answer::answer`] turns a question into an answer or into "ask upstream". Pure.
-//! - [`Server`] listens on UDP and TCP; [`upstream`] finds and asks the resolvers for all other names.
+//! - [`Server`] listens on UDP and TCP; for all other names `resolver` chooses whom [`upstream`] asks, and `cache` keeps what they said.
 //!
 //! Names follow the Kubernetes DNS-Based Service Discovery specification, version 1.1.0.
 
 pub mod answer;
+mod cache;
+mod resolver;
 mod server;
 mod service;
 mod shares;
 pub mod upstream;
 pub mod zone;
 
+pub use resolver::Upstream;
 pub use server::Server;
 pub use upstream::host_upstreams;
 pub use zone::Zone;

@@ -8,14 +8,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use hickory_proto::op::{Message, Query, ResponseCode};
-use hickory_proto::rr::{Name, RecordType};
+use hickory_proto::op::{Message, ResponseCode};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::answer::{self, Reply};
+use crate::cache::Question;
+use crate::resolver::{Resolver, Upstream};
 use crate::shares::Shares;
 use crate::upstream;
 use crate::zone::Zone;
@@ -31,15 +32,15 @@ const ANY_PORT_TRIES: usize = 16;
 const IDLE: Duration = Duration::from_secs(10);
 
 /// A running DNS server; it stops when dropped.
-#[derive(Debug)]
 pub struct Server {
+    resolver: Arc<Resolver>,
     _tasks: JoinSet<()>,
     addresses: Vec<SocketAddr>,
 }
 
 struct Shared {
     zone: watch::Receiver<Arc<Zone>>,
-    upstreams: Vec<SocketAddr>,
+    resolver: Arc<Resolver>,
     turn: AtomicUsize,
     forwards: Arc<Semaphore>,
     connections: Arc<Semaphore>,
@@ -54,12 +55,12 @@ impl Server {
     /// An address is not this machine's, or is taken.
     pub async fn start(
         listen: Vec<SocketAddr>,
-        upstreams: Vec<SocketAddr>,
+        upstreams: Vec<Upstream>,
         zone: watch::Receiver<Arc<Zone>>,
     ) -> Result<Server> {
         let shared = Arc::new(Shared {
             zone,
-            upstreams,
+            resolver: Resolver::new(upstreams),
             turn: AtomicUsize::new(0),
             forwards: Arc::new(Semaphore::new(FORWARDS_MAX)),
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
@@ -74,7 +75,12 @@ impl Server {
             tasks.spawn(serve_udp(Arc::new(udp), shared.clone()));
             tasks.spawn(serve_tcp(tcp, shared.clone()));
         }
-        Ok(Server { _tasks: tasks, addresses })
+        Ok(Server { resolver: shared.resolver.clone(), _tasks: tasks, addresses })
+    }
+
+    /// Which resolvers failed when they were asked last, within half a minute, and how.
+    pub fn complaints(&self) -> Vec<String> {
+        self.resolver.complaints()
     }
 
     /// Where it listens.
@@ -115,7 +121,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) {
         match shared.decide(question) {
             Reply::Ignore => {}
             Reply::Answer(message) => {
-                if let Some(bytes) = answer::encode(&message, Some(answer::udp_bytes(question))) {
+                if let Some(bytes) = answer::datagram(&message, question) {
                     let _ = socket.send_to(&bytes, from).await;
                 }
             }
@@ -175,37 +181,36 @@ impl Shared {
     /// What needs upstream.
     async fn finish(&self, reply: Reply, question: &[u8], from: IpAddr, tcp: bool) -> Option<Vec<u8>> {
         let most = (!tcp).then(|| answer::udp_bytes(question));
-        let fail = || answer::encode(&answer::failure(question, ResponseCode::ServFail)?, most);
-        let Some(_share) = self.forward_shares.take(from) else { return fail() };
-        let Ok(_permit) = self.forwards.try_acquire() else { return fail() };
-        match reply {
-            Reply::Forward => match upstream::ask(&self.upstreams, question, tcp).await {
-                Ok(bytes) => Some(bytes),
-                Err(error) => {
-                    tracing::debug!(%error, "a DNS question found no answer upstream");
-                    fail()
-                }
-            },
-            Reply::Chase { mut so_far, target, kind } => match self.chase(target, kind).await {
-                Some(found) => {
-                    so_far.metadata.response_code = found.metadata.response_code;
-                    so_far.add_answers(found.answers);
-                    answer::encode(&so_far, most)
-                }
-                None => fail(),
-            },
-            Reply::Answer(message) => answer::encode(&message, most),
-            Reply::Ignore => None,
+        let asked = Message::from_vec(question).ok()?;
+        let signed = asked.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok);
+        let (mut reply, wanted) = match (reply, asked.queries.first()?) {
+            (Reply::Forward, query) => (answer::reply_to(&asked), Question::plain(query.name(), query.query_type())),
+            // The end of an alias that leads out of the cluster: the pods' resolvers do not follow it themselves.
+            (Reply::Chase { so_far, target, kind }, _) => (*so_far, Question::plain(&target, kind)),
+            (Reply::Answer(message), _) => return answer::encode(&message, most),
+            (Reply::Ignore, _) => return None,
+        };
+        let Some(found) =
+            self.find(Question { signed, unchecked: asked.metadata.checking_disabled, ..wanted }, from).await
+        else {
+            return answer::encode(&answer::failure(question, ResponseCode::ServFail)?, most);
+        };
+        reply.metadata.response_code = found.metadata.response_code;
+        // RFC 6840, 5.8; nobody has signed an alias of ours.
+        reply.metadata.authentic_data =
+            found.metadata.authentic_data && (signed || asked.metadata.authentic_data) && reply.answers.is_empty();
+        if let Some(edns) = &mut reply.edns {
+            edns.set_dnssec_ok(signed);
         }
+        reply.add_answers(found.answers).add_authorities(found.authorities).add_additionals(found.additionals);
+        answer::encode(&reply, most)
     }
 
-    /// The end of an alias that leads out of the cluster: the pods' resolvers do not follow it themselves.
-    async fn chase(&self, target: Name, kind: RecordType) -> Option<Message> {
-        let mut question = Message::query();
-        question.metadata.recursion_desired = true;
-        question.add_query(Query::query(target, kind));
-        let bytes = question.to_vec().ok()?;
-        let answer = upstream::ask(&self.upstreams, &bytes, false).await.ok()?;
-        Message::from_vec(&answer).ok()
+    async fn find(&self, question: Question, from: IpAddr) -> Option<Message> {
+        if let Some(known) = self.resolver.known(&question) {
+            return Some(known);
+        }
+        let _room = (self.forward_shares.take(from)?, self.forwards.try_acquire().ok()?);
+        self.resolver.fetch(question).await
     }
 }

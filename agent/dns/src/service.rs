@@ -1,10 +1,10 @@
 //! The names that one service has, beneath its own name. What the zone says is made of these, one by one, so that a change costs that service's names.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use hickory_proto::rr::rdata::{A, CNAME, SRV};
+use hickory_proto::rr::rdata::{CNAME, SRV};
 use hickory_proto::rr::{Name, RData};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
@@ -20,7 +20,7 @@ pub struct ServiceNames {
     /// exists, but has no data.
     records: BTreeMap<String, Vec<RData>>,
     /// What an address is called.
-    reverse: BTreeMap<Ipv4Addr, Vec<Name>>,
+    reverse: BTreeMap<IpAddr, Vec<Name>>,
 }
 
 impl ServiceNames {
@@ -34,7 +34,7 @@ impl ServiceNames {
             }
             return names;
         }
-        let addresses: BTreeSet<Ipv4Addr> =
+        let addresses: BTreeSet<IpAddr> =
             spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten()).filter_map(|ip| ip.parse().ok()).collect();
         for ip in addresses {
             names.address(ip);
@@ -42,7 +42,7 @@ impl ServiceNames {
         // Only a headless service names its endpoints.
         if spec.cluster_ip.as_deref() == Some("None") {
             names.exists("");
-            for slice in slices.iter().filter(|slice| slice.address_type == "IPv4") {
+            for slice in slices.iter().filter(|slice| slice.address_type != "FQDN") {
                 for endpoint in slice.endpoints.iter().flatten().filter(|endpoint| is_published(endpoint)) {
                     names.endpoint(slice, endpoint);
                 }
@@ -54,7 +54,7 @@ impl ServiceNames {
     }
 
     /// Cluster DNS itself, which has no Service.
-    pub fn of_dns(own: &str, ip: Ipv4Addr) -> ServiceNames {
+    pub fn of_dns(own: &str, ip: IpAddr) -> ServiceNames {
         let port = |name: &str, protocol: &str| ServicePort {
             name: Some(name.to_owned()),
             protocol: Some(protocol.to_owned()),
@@ -86,12 +86,12 @@ impl ServiceNames {
     }
 
     /// The addresses that have a name here.
-    pub fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.reverse.keys().copied()
     }
 
     /// What an address is called here.
-    pub fn called(&self, ip: Ipv4Addr) -> &[Name] {
+    pub fn called(&self, ip: IpAddr) -> &[Name] {
         self.reverse.get(&ip).map(Vec::as_slice).unwrap_or_default()
     }
 
@@ -100,8 +100,8 @@ impl ServiceNames {
     }
 
     /// An address of the service itself.
-    fn address(&mut self, ip: Ipv4Addr) {
-        self.add("", RData::A(A(ip)));
+    fn address(&mut self, ip: IpAddr) {
+        self.add("", RData::from(ip));
         if let Some(name) = fqdn(&self.own) {
             self.reverse.entry(ip).or_default().push(name);
         }
@@ -115,11 +115,11 @@ impl ServiceNames {
     }
 
     fn endpoint(&mut self, slice: &EndpointSlice, endpoint: &Endpoint) {
-        let Some(ip) = endpoint.addresses.first().and_then(|ip| ip.parse::<Ipv4Addr>().ok()) else { return };
-        let label = endpoint.hostname.clone().unwrap_or_else(|| ip.to_string().replace('.', "-")).to_ascii_lowercase();
+        let Some(ip) = endpoint.addresses.first().and_then(|ip| ip.parse::<IpAddr>().ok()) else { return };
+        let label = endpoint.hostname.clone().unwrap_or_else(|| dashed(ip)).to_ascii_lowercase();
         let Some(target) = fqdn(&self.whole(&label)) else { return };
-        self.add("", RData::A(A(ip)));
-        self.add(&label, RData::A(A(ip)));
+        self.add("", RData::from(ip));
+        self.add(&label, RData::from(ip));
         let called = self.reverse.entry(ip).or_default();
         if !called.contains(&target) {
             called.push(target.clone());
@@ -158,6 +158,13 @@ impl ServiceNames {
             rest = rest.split_once('.').map_or("", |(_, above)| above);
         }
     }
+}
+
+/// An address as a label, which neither begins nor ends with a dash.
+fn dashed(ip: IpAddr) -> String {
+    let label = ip.to_string().replace(['.', ':'], "-");
+    let zero = |is_needed| if is_needed { "0" } else { "" };
+    format!("{}{label}{}", zero(label.starts_with('-')), zero(label.ends_with('-')))
 }
 
 /// Whether DNS names an endpoint: those that are ready, which includes the unready ones of a service that publishes them.

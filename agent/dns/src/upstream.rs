@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const BEHIND_THE_STUB: &str = "/run/systemd/resolve/resolv.conf";
 
 /// The resolvers of this machine, never `own` (the cluster's address) and never a loopback stub: to a pod's network, and to this server, that would
 /// lead back here. Empty when there are none.
-pub fn host_upstreams(own: Option<Ipv4Addr>) -> Vec<SocketAddr> {
+pub fn host_upstreams(own: Option<IpAddr>) -> Vec<SocketAddr> {
     [Path::new("/etc/resolv.conf"), Path::new(BEHIND_THE_STUB)]
         .into_iter()
         .map(|path| nameservers(&fs::read_to_string(path).unwrap_or_default(), own))
@@ -28,13 +28,13 @@ pub fn host_upstreams(own: Option<Ipv4Addr>) -> Vec<SocketAddr> {
 }
 
 /// The usable `nameserver` lines of a resolv.conf(5).
-pub fn nameservers(text: &str, own: Option<Ipv4Addr>) -> Vec<SocketAddr> {
+pub fn nameservers(text: &str, own: Option<IpAddr>) -> Vec<SocketAddr> {
     let mut found = Vec::new();
     for line in text.lines() {
         let mut words = line.split_ascii_whitespace();
         let (Some("nameserver"), Some(address)) = (words.next(), words.next()) else { continue };
         let Ok(ip) = address.parse::<IpAddr>() else { continue };
-        let usable = !ip.is_loopback() && !ip.is_unspecified() && Some(ip) != own.map(IpAddr::V4);
+        let usable = !ip.is_loopback() && !ip.is_unspecified() && Some(ip) != own;
         if usable && !found.contains(&SocketAddr::new(ip, DNS_PORT)) {
             found.push(SocketAddr::new(ip, DNS_PORT));
         }
@@ -42,77 +42,38 @@ pub fn nameservers(text: &str, own: Option<Ipv4Addr>) -> Vec<SocketAddr> {
     found
 }
 
-/// Asks the resolvers in turn until one answers. The answer carries the question's own id.
-pub async fn ask(upstreams: &[SocketAddr], question: &[u8], tcp: bool) -> io::Result<Vec<u8>> {
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "this machine has no DNS server to ask");
-    for upstream in upstreams {
-        let asked = if tcp {
-            timeout(ANSWER_WITHIN, over_tcp(*upstream, question)).await
-        } else {
-            timeout(ANSWER_WITHIN, over_udp(*upstream, question)).await
-        };
-        match asked {
-            Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(error)) => last = error,
-            Err(_) => last = io::Error::new(io::ErrorKind::TimedOut, format!("{upstream} does not answer")),
-        }
-    }
-    Err(last)
+/// Asks one resolver; again over TCP where its answer is cut short.
+pub(crate) async fn ask(upstream: SocketAddr, question: &Message) -> io::Result<Message> {
+    let answer = timeout(ANSWER_WITHIN, over_udp(upstream, question)).await??;
+    if answer.metadata.truncation { timeout(ANSWER_WITHIN, over_tcp(upstream, question)).await? } else { Ok(answer) }
 }
 
-/// A question under an id that only this exchange knows, so that a stranger's answer is not believed.
-struct Disguised {
-    bytes: Vec<u8>,
-    id: [u8; 2],
-    own: [u8; 2],
-    asked: Message,
+/// What was received, if it answers this question: its id is drawn by lot, so that a stranger's answer is not believed.
+fn accept(question: &Message, received: &[u8]) -> Option<Message> {
+    let answer =
+        Message::from_vec(received).ok().filter(|answer| answer.metadata.message_type == MessageType::Response)?;
+    (answer.metadata.id == question.metadata.id && answer.queries == question.queries).then_some(answer)
 }
 
-fn disguise(question: &[u8]) -> io::Result<Disguised> {
-    let asked = Message::from_vec(question).map_err(io::Error::other)?;
-    let (id, own) = ([question[0], question[1]], rand::random::<u16>().to_be_bytes());
-    let mut bytes = question.to_vec();
-    bytes[..2].copy_from_slice(&own);
-    Ok(Disguised { bytes, id, own, asked })
-}
-
-impl Disguised {
-    /// The answer for who asked, if it is one.
-    fn accept(&self, answer: &[u8]) -> Option<Vec<u8>> {
-        let message = Message::from_vec(answer).ok()?;
-        let same = message.metadata.message_type == MessageType::Response && answer[..2] == self.own;
-        if !same
-            || message.queries.iter().map(|query| query.name()).ne(self.asked.queries.iter().map(|query| query.name()))
-        {
-            return None;
-        }
-        let mut bytes = answer.to_vec();
-        bytes[..2].copy_from_slice(&self.id);
-        Some(bytes)
-    }
-}
-
-async fn over_udp(upstream: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-    let sent = disguise(question)?;
+async fn over_udp(upstream: SocketAddr, question: &Message) -> io::Result<Message> {
     let any: SocketAddr = if upstream.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() };
     let socket = UdpSocket::bind(any).await?;
     socket.connect(upstream).await?;
-    socket.send(&sent.bytes).await?;
+    socket.send(&question.to_vec().map_err(io::Error::other)?).await?;
     let mut buffer = vec![0; 4096];
     loop {
         let length = socket.recv(&mut buffer).await?;
-        if let Some(answer) = sent.accept(&buffer[..length]) {
+        if let Some(answer) = accept(question, &buffer[..length]) {
             return Ok(answer);
         }
     }
 }
 
-async fn over_tcp(upstream: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-    let sent = disguise(question)?;
+async fn over_tcp(upstream: SocketAddr, question: &Message) -> io::Result<Message> {
     let mut stream = TcpStream::connect(upstream).await?;
-    write_framed(&mut stream, &sent.bytes).await?;
+    write_framed(&mut stream, &question.to_vec().map_err(io::Error::other)?).await?;
     let answer = read_framed(&mut stream).await?;
-    sent.accept(&answer)
+    accept(question, &answer)
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{upstream} answered something else")))
 }
 
@@ -140,7 +101,7 @@ mod tests {
     fn stubs_are_never_upstream() {
         fn check(text: &str, expect: &[&str]) {
             let expect: Vec<SocketAddr> = expect.iter().map(|text| text.parse().unwrap()).collect();
-            assert_eq!(nameservers(text, Some(Ipv4Addr::new(10, 43, 0, 10))), expect, "{text}");
+            assert_eq!(nameservers(text, Some(IpAddr::from([10, 43, 0, 10]))), expect, "{text}");
         }
         check("nameserver 127.0.0.53\noptions edns0\n", &[]);
         check(

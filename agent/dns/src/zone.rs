@@ -3,10 +3,10 @@
 //! A zone is a value: a copy shares with it what did not change, and a service that changes costs its own names.
 
 use std::borrow::Cow;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use hickory_proto::rr::rdata::{A, CNAME, PTR, SOA, TXT};
+use hickory_proto::rr::rdata::{CNAME, PTR, SOA, TXT};
 use hickory_proto::rr::{Name, RData, RecordType};
 use imbl::{OrdMap, OrdSet};
 use k8s_openapi::api::core::v1::Service;
@@ -35,9 +35,9 @@ pub struct Zone {
     /// Those that have a name.
     services: OrdMap<Key, Arc<ServiceNames>>,
     /// Which services have a name for an address.
-    named_by: OrdSet<(Ipv4Addr, Key)>,
+    named_by: OrdSet<(IpAddr, Key)>,
     /// Cluster DNS itself, and its address.
-    dns: Option<(Ipv4Addr, Arc<ServiceNames>)>,
+    dns: Option<(IpAddr, Arc<ServiceNames>)>,
 }
 
 /// What a zone says about a name and type.
@@ -62,7 +62,7 @@ pub enum Found {
 impl Zone {
     /// The zone of `domain` (`cluster.local`) without any service. `answered_at`: where cluster DNS itself is, which is called `kube-dns.kube-system`, unless
     /// a Service of that name has an address.
-    pub fn new(domain: &str, answered_at: Option<Ipv4Addr>) -> Zone {
+    pub fn new(domain: &str, answered_at: Option<IpAddr>) -> Zone {
         let domain = domain.trim_matches('.').to_ascii_lowercase();
         let authority = fqdn(&format!("ns.dns.{domain}")).unwrap_or_else(Name::root);
         let mailbox = fqdn(&format!("hostmaster.{domain}")).unwrap_or_else(Name::root);
@@ -182,11 +182,9 @@ impl Zone {
         first.is_some_and(|((found, _), _)| found == namespace) || (self.dns.is_some() && namespace == DNS_SERVICE.0)
     }
 
-    /// `d.c.b.a.in-addr.arpa`: what the address is called.
+    /// What the address is called that a reverse name stands for.
     fn reverse(&self, name: &str) -> Option<Vec<RData>> {
-        let backwards: Ipv4Addr = name.strip_suffix(".in-addr.arpa")?.parse().ok()?;
-        let [d, c, b, a] = backwards.octets();
-        let ip = Ipv4Addr::new(a, b, c, d);
+        let ip = reversed(name)?;
         let named_by = self.named_by.range((ip, Key::default())..).take_while(|(at, _)| *at == ip);
         let services = named_by.filter_map(|(_, key)| self.services.get(key));
         let dns = self.dns.iter().filter(|(at, _)| *at == ip).map(|(_, names)| names);
@@ -201,17 +199,30 @@ impl Zone {
     }
 }
 
+/// `d.c.b.a.in-addr.arpa`, or 32 digits backwards before `ip6.arpa` (RFC 3596, 2.5).
+fn reversed(name: &str) -> Option<IpAddr> {
+    if let Some(backwards) = name.strip_suffix(".in-addr.arpa") {
+        return Some(IpAddr::V4(backwards.parse::<std::net::Ipv4Addr>().ok()?.to_bits().swap_bytes().into()));
+    }
+    let mut digits = name.strip_suffix(".ip6.arpa").filter(|digits| digits.len() == 63)?.rsplit('.');
+    let bits = digits
+        .try_fold(0, |all: u128, digit| Some(all << 4 | u128::from(digit.parse::<char>().ok()?.to_digit(16)?)))?;
+    Some(IpAddr::V6(bits.into()))
+}
+
 /// `a-b-c-d.NAMESPACE.pod` within the domain is the address it spells (the specification's section 2.5).
 fn synthesized(inside: &str, kind: RecordType) -> Found {
     let Some(inside) = inside.strip_suffix(".pod") else { return Found::NoName };
     match inside.split_once('.') {
         // A namespace of pods.
         None => Found::NoData,
-        Some((dashed, namespace)) if !namespace.contains('.') => match dashed.replace('-', ".").parse() {
-            Ok(ip) if kind == RecordType::A || kind == RecordType::ANY => Found::Records(vec![RData::A(A(ip))]),
-            Ok(_) => Found::NoData,
-            Err(_) => Found::NoName,
-        },
+        Some((dashed, namespace)) if !namespace.contains('.') => {
+            match dashed.replace('-', ".").parse::<IpAddr>().or(dashed.replace('-', ":").parse()).map(RData::from) {
+                Ok(record) if kind == record.record_type() || kind == RecordType::ANY => Found::Records(vec![record]),
+                Ok(_) => Found::NoData,
+                Err(_) => Found::NoName,
+            }
+        }
         Some(_) => Found::NoName,
     }
 }
@@ -236,7 +247,7 @@ mod tests {
         {"addresses":["10.42.1.7"],"hostname":"db-2","conditions":{"ready":false,"serving":true}}]}"#;
 
     fn zone() -> Zone {
-        let mut zone = Zone::new("cluster.local", Some(Ipv4Addr::new(10, 43, 0, 10)));
+        let mut zone = Zone::new("cluster.local", Some(IpAddr::from([10, 43, 0, 10])));
         put(&mut zone, DATABASE, &[DATABASE_SLICE]);
         for service in [
             r#"{"metadata":{"name":"web","namespace":"default"},"spec":{"clusterIP":"10.43.0.9","ports":[{"name":"http","port":80,"targetPort":8080}]}}"#,
@@ -268,7 +279,7 @@ mod tests {
 
     #[test]
     fn a_service_keeps_the_name_of_cluster_dns() {
-        let mut zone = Zone::new("cluster.local", Some(Ipv4Addr::new(10, 43, 0, 10)));
+        let mut zone = Zone::new("cluster.local", Some(IpAddr::from([10, 43, 0, 10])));
         let name = "kube-dns.kube-system.svc.cluster.local.";
         let mut check = |spec: &str, address: &str, port: &str| {
             let service = format!(r#"{{"metadata":{{"name":"kube-dns","namespace":"kube-system"}},"spec":{spec}}}"#);
@@ -304,6 +315,31 @@ mod tests {
         zone.set("data", "db", None, &[]);
         check(&zone, "NoName", "NoName", "Elsewhere");
         assert_eq!(found(&zone, "data.svc.cluster.local.", RecordType::A), "NoName");
+    }
+
+    #[test]
+    fn addresses_of_ipv6_have_names_too() {
+        let mut zone = zone();
+        let six = DATABASE_SLICE.replace("IPv4", "IPv6").replace("10.42.1.", "fd42::");
+        put(&mut zone, DATABASE, &[DATABASE_SLICE, &six]);
+        put(
+            &mut zone,
+            r#"{"metadata":{"name":"both","namespace":"d"},"spec":{"clusterIPs":["10.43.0.7","fd43::7"]}}"#,
+            &[],
+        );
+        let check = |name: &str, four: &str, six: &str| {
+            let both =
+                [RecordType::A, RecordType::AAAA].map(|kind| found(&zone, &format!("{name}.cluster.local."), kind));
+            assert_eq!(both, [four, six], "{name}");
+        };
+        check("both.d.svc", "10.43.0.7", "fd43::7");
+        check("db.data.svc", "10.42.1.5, 10.42.1.6", "fd42::5, fd42::6");
+        check("db-0.db.data.svc", "10.42.1.5", "fd42::5");
+        check("fd42--6.db.data.svc", "NoData", "fd42::6");
+        check("fd42--9.any.pod", "NoData", "fd42::9");
+        let reverse = Name::from("fd43::7".parse::<IpAddr>().unwrap()).to_ascii();
+        assert_eq!(found(&zone, &reverse, RecordType::PTR), "both.d.svc.cluster.local.");
+        assert_eq!(found(&zone, &reverse[2..], RecordType::PTR), "Elsewhere");
     }
 
     #[test]

@@ -61,7 +61,7 @@ async fn the_zone_answers_and_the_rest_goes_upstream() {
     let (_keep, outside) = watch::channel(zone("outside.test", "far", "192.0.2.7"));
     let upstream = Server::start(loopback(), vec![], outside).await.unwrap();
     let (cluster, inside) = watch::channel(zone("cluster.local", "web", "10.43.0.9"));
-    let server = Server::start(loopback(), upstream.addresses().to_vec(), inside).await.unwrap();
+    let server = Server::start(loopback(), vec![upstream.addresses()[0].into()], inside).await.unwrap();
     let at = server.addresses()[0];
     assert_eq!(data(&ask_udp(at, "web.d.svc.cluster.local.").await), ["10.43.0.9"]);
     assert_eq!(data(&ask_tcp(at, "web.d.svc.cluster.local.").await), ["10.43.0.9"]);
@@ -82,7 +82,7 @@ async fn with_nobody_upstream_the_answer_is_no_at_once() {
     assert!(start.elapsed() < Duration::from_secs(1));
     let taken =
         Server::start(server.addresses().to_vec(), vec![], watch::channel(Arc::new(Zone::new("x", None))).1).await;
-    assert!(format!("{:#}", taken.unwrap_err()).contains("listen for DNS questions on 127.0.0.1"));
+    assert!(format!("{:#}", taken.err().unwrap()).contains("listen for DNS questions on 127.0.0.1"));
 }
 
 /// A client that floods a resolver which never answers leaves its neighbours their share.
@@ -90,7 +90,7 @@ async fn with_nobody_upstream_the_answer_is_no_at_once() {
 async fn one_client_does_not_take_all_of_upstream() {
     let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let (_keep, zone) = watch::channel(zone("cluster.local", "web", "10.43.0.9"));
-    let server = Server::start(loopback(), vec![silent.local_addr().unwrap()], zone).await.unwrap();
+    let server = Server::start(loopback(), vec![silent.local_addr().unwrap().into()], zone).await.unwrap();
     let at = server.addresses()[0];
     let flood = UdpSocket::bind("127.0.0.2:0").await.unwrap();
     for n in 0..600 {
@@ -113,4 +113,58 @@ async fn one_client_does_not_take_all_of_upstream() {
         }
     };
     tokio::time::timeout(Duration::from_secs(5), forwarded).await.expect("the neighbour's question is asked upstream");
+}
+
+async fn start(zone: Arc<Zone>, upstreams: &[String]) -> (Server, SocketAddr) {
+    let upstreams = upstreams.iter().map(|text| text.parse().unwrap()).collect();
+    let server = Server::start(loopback(), upstreams, watch::channel(zone).1).await.unwrap();
+    let at = server.addresses()[0];
+    (server, at)
+}
+
+#[tokio::test]
+async fn a_domain_has_its_own_resolver_and_answers_are_kept() {
+    let (general, at_general) = start(zone("outside.test", "far", "192.0.2.7"), &[]).await;
+    let (_own, at_own) = start(zone("corp.outside.test", "far", "192.0.2.8"), &[]).await;
+    let upstreams = [at_general.to_string(), format!("corp.outside.test={at_own}")];
+    let (_server, at) = start(zone("cluster.local", "web", "10.43.0.9"), &upstreams).await;
+    assert_eq!(data(&ask_udp(at, "far.d.svc.corp.outside.test.").await), ["192.0.2.8"]);
+    assert_eq!(data(&ask_udp(at, "far.d.svc.outside.test.").await), ["192.0.2.7"]);
+    drop(general);
+    let again = ask_udp(at, "FaR.d.svc.outside.test.").await;
+    assert_eq!(data(&again), ["192.0.2.7"]);
+    assert_eq!(
+        again.queries[0].name().to_ascii(),
+        "FaR.d.svc.outside.test.",
+        "the question comes back as it was spelled"
+    );
+}
+
+#[tokio::test]
+async fn a_resolver_that_was_silent_is_asked_last() {
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let (_good, at_good) = start(zone("outside.test", "far", "192.0.2.7"), &[]).await;
+    let upstreams = [silent.local_addr().unwrap().to_string(), at_good.to_string()];
+    let (server, at) = start(zone("cluster.local", "web", "10.43.0.9"), &upstreams).await;
+    for name in ["first.outside.test.", "second.outside.test."] {
+        assert_eq!(ask_udp(at, name).await.metadata.response_code, ResponseCode::NXDomain);
+    }
+    silent.set_nonblocking(true).unwrap();
+    let (mut buffer, mut heard) = ([0; 512], String::new());
+    while let Ok(length) = silent.recv(&mut buffer) {
+        heard += &String::from_utf8_lossy(&buffer[..length]);
+    }
+    assert!(heard.contains("first") && !heard.contains("second"), "{heard:?}");
+    assert!(server.complaints().concat().contains(&upstreams[0]));
+}
+
+#[tokio::test]
+async fn a_loop_is_found_and_said() {
+    let own = SocketAddr::from(([127, 53, 0, 1], 10_000 + std::process::id() as u16 % 10_000));
+    let zone = watch::channel(zone("cluster.local", "web", "10.43.0.9")).1;
+    let (server, begun) = (Server::start(vec![own], vec![own.into()], zone).await.unwrap(), Instant::now());
+    while !server.complaints().concat().contains("which is a loop") {
+        assert_eq!(ask_udp(own, "example.com.").await.metadata.response_code, ResponseCode::ServFail);
+        assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", server.complaints());
+    }
 }

@@ -60,6 +60,8 @@ impl Gate {
 
     /// None where enough are in from the same address.
     pub fn enter(&self, permit: OwnedSemaphorePermit, source: IpAddr) -> Option<Place> {
+        // Who has one address of an IPv6 network has all of it.
+        let source = if let IpAddr::V6(ip) = source { IpAddr::V6((ip.to_bits() >> 64 << 64).into()) } else { source };
         let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
         let count = sources.entry(source).or_default();
         if *count >= self.each {

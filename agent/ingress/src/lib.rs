@@ -15,6 +15,7 @@
 //! | `pool` | connections to pods, which of them is next, and which are kept |
 //! | `proxy` | one request, from its head to its answer |
 //! | `gate`, `visits` | what a client may hold: places, and time without a request |
+//! | `relayed` | who a client is that comes through a load balancer |
 //! | `listen` | the ports: taken while there is something to serve |
 //!
 //! A request goes straight to a pod: no Service address and no translation is on its way.
@@ -27,6 +28,7 @@ mod hosts;
 mod listen;
 mod pool;
 mod proxy;
+mod relayed;
 pub mod routes;
 pub mod table;
 mod upload;
@@ -34,6 +36,7 @@ mod visits;
 
 pub use certificates::Certificates;
 pub use gate::Bounds;
-pub use listen::{Listening, Ports, Server};
+pub use listen::{Listening, Ports, Server, take_port};
+pub use relayed::Relays;
 pub use routes::{Port, Routes, Target};
 pub use table::{Backend, Speaks, Table};

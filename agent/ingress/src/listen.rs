@@ -3,7 +3,7 @@
 //! What a client may hold up by being slow is bounded: the time for a head, its size, the time for a handshake, the time without a request, and the number of connections.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,16 +17,17 @@ use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use crate::gate::{Bounds, Gate, Guest};
+use crate::gate::{Bounds, Gate, Guest, Place};
 use crate::headers::Origin;
 use crate::pool::Pool;
 use crate::proxy::Proxy;
+use crate::relayed::{self, Relays};
 use crate::table::Table;
 use crate::visits::Visits;
 
@@ -90,7 +91,7 @@ impl Server {
     ///
     /// # Errors
     /// There is no randomness for TLS.
-    pub fn start(ports: Ports, bounds: Bounds, table: watch::Receiver<Arc<Table>>) -> Result<Server> {
+    pub fn start(ports: Ports, bounds: Bounds, relays: Relays, table: watch::Receiver<Arc<Table>>) -> Result<Server> {
         let acceptor = tls(table.clone()).context("preparing TLS for Ingresses")?;
         let wanted = ports.http.map(|port| (port, None)).into_iter();
         let wanted: Vec<_> = wanted.chain(ports.https.map(|port| (port, Some(acceptor)))).collect();
@@ -98,7 +99,7 @@ impl Server {
         let proxy = Arc::new(Proxy { table, pool, https_port, answered: Default::default() });
         let (told, listening) = watch::channel(Listening::default());
         let mut tasks = JoinSet::new();
-        tasks.spawn(keep_ports(proxy.clone(), wanted, bounds, told));
+        tasks.spawn(keep_ports(proxy.clone(), wanted, (bounds, relays), told));
         tasks.spawn(tidy(proxy.clone()));
         Ok(Server { _tasks: tasks, listening, proxy })
     }
@@ -129,7 +130,7 @@ async fn tidy(proxy: Arc<Proxy>) {
 async fn keep_ports(
     proxy: Arc<Proxy>,
     wanted: Vec<(u16, Option<TlsAcceptor>)>,
-    bounds: Bounds,
+    (bounds, relays): (Bounds, Relays),
     told: watch::Sender<Listening>,
 ) {
     let mut table = proxy.table.clone();
@@ -145,7 +146,12 @@ async fn keep_ports(
                 match take_port(port).await {
                     Ok((listener, at)) => {
                         let mut task = JoinSet::new();
-                        task.spawn(take_in(proxy.clone(), listener, (at, tls), (gate.clone(), bounds.head_timeout)));
+                        task.spawn(take_in(
+                            proxy.clone(),
+                            listener,
+                            (at, tls),
+                            (gate.clone(), relays.clone(), bounds.head_timeout),
+                        ));
                         open.insert(port, (at, task));
                     }
                     Err(error) => refused.push(format!("port {port} cannot be taken: {error}")),
@@ -162,8 +168,18 @@ async fn keep_ports(
     }
 }
 
-async fn take_port(port: u16) -> std::io::Result<(TcpListener, u16)> {
-    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
+/// Listens on a port of every address of this machine; also which, for who asks for any (0).
+pub async fn take_port(port: u16) -> std::io::Result<(TcpListener, u16)> {
+    // One socket for both families, where the kernel has IPv6.
+    let listener = match tokio::net::TcpSocket::new_v6() {
+        Ok(socket) => {
+            nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::Ipv6V6Only, &false)?;
+            socket.set_reuseaddr(true)?;
+            socket.bind((std::net::Ipv6Addr::UNSPECIFIED, port).into())?;
+            socket.listen(1024)?
+        }
+        Err(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?,
+    };
     let at = listener.local_addr()?.port();
     Ok((listener, at))
 }
@@ -172,18 +188,26 @@ async fn take_in(
     proxy: Arc<Proxy>,
     listener: TcpListener,
     (port, tls): (u16, Option<TlsAcceptor>),
-    (gate, head_timeout): (Gate, Duration),
+    (gate, relays, head_timeout): (Gate, Relays, Duration),
 ) {
     loop {
         let Some(room) = gate.room().await else { return };
         match listener.accept().await {
-            Ok((stream, from)) => match gate.enter(room, from.ip()) {
-                Some(place) => {
-                    let guest = Guest::new(stream, place);
-                    tokio::spawn(converse(proxy.clone(), guest, from, (port, tls.clone()), head_timeout));
+            Ok((mut stream, from)) => {
+                let (proxy, gate, tls, from) = (proxy.clone(), gate.clone(), tls.clone(), from.ip().to_canonical());
+                if relays(from) {
+                    // Each client behind it has a share of its own.
+                    tokio::spawn(async move {
+                        let Ok(Some(client)) = timeout(HANDSHAKE_TIMEOUT, relayed::client(&mut stream, from)).await
+                        else {
+                            return tracing::debug!(relay = %from, "a connection does not begin with the PROXY protocol");
+                        };
+                        converse(proxy, (stream, gate.enter(room, client)), client, (port, tls), head_timeout).await;
+                    });
+                } else {
+                    tokio::spawn(converse(proxy, (stream, gate.enter(room, from)), from, (port, tls), head_timeout));
                 }
-                None => tracing::debug!(client = %from, "a client is turned away: it has too many connections"),
-            },
+            }
             Err(error) => {
                 tracing::warn!(%error, port, "accepting a client of an Ingress failed");
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -195,13 +219,16 @@ async fn take_in(
 /// Serves one client, in the version of HTTP that it speaks.
 async fn converse(
     proxy: Arc<Proxy>,
-    guest: Guest,
-    from: SocketAddr,
+    (stream, place): (TcpStream, Option<Place>),
+    from: IpAddr,
     (port, tls): (u16, Option<TlsAcceptor>),
     head_timeout: Duration,
 ) {
+    let Some(guest) = place.map(|place| Guest::new(stream, place)) else {
+        return tracing::debug!(client = %from, "a client is turned away: it has too many connections");
+    };
     let _ = guest.stream.set_nodelay(true);
-    let origin = Origin { client: from.ip(), is_tls: tls.is_some(), port };
+    let origin = Origin { client: from, is_tls: tls.is_some(), port };
     let Some(tls) = tls else {
         let mut first = [0; HTTP2.len()];
         if let Ok(Ok(length)) = timeout(head_timeout, guest.stream.peek(&mut first)).await {

@@ -65,6 +65,9 @@ async fn head(stream: &mut TcpStream) -> Option<String> {
     Some(String::from_utf8_lossy(&head).into_owned())
 }
 
+/// A load balancer in front.
+const RELAY: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 0, 0, 99);
+
 struct World {
     port: u16,
     _server: Server,
@@ -88,7 +91,8 @@ async fn bounded(endpoints: &[SocketAddr], speaks: Speaks, annotations: Value, b
     let target = table.routes.targets().into_iter().next().unwrap().clone();
     table.set_backend(&target, Some(Backend { endpoints: endpoints.to_vec(), speaks }));
     let (sender, table) = watch::channel(Arc::new(table));
-    let server = Server::start(Ports { http: Some(0), https: None }, bounds, table).unwrap();
+    let server =
+        Server::start(Ports { http: Some(0), https: None }, bounds, Arc::new(|from| from == RELAY), table).unwrap();
     let mut listening = server.listening();
     let port = listening.wait_for(|now| !now.ports.is_empty()).await.unwrap().ports[0];
     World { port, _server: server, _table: sender }
@@ -212,7 +216,7 @@ async fn a_port_that_somebody_has_is_told() {
     let port = taken.local_addr().unwrap().port();
     let world = world(&[], Speaks::Http1, json!({})).await;
     let ports = Ports { http: Some(port), https: Some(0) };
-    let server = Server::start(ports, Bounds::default(), world._table.subscribe()).unwrap();
+    let server = Server::start(ports, Bounds::default(), Arc::new(|_| false), world._table.subscribe()).unwrap();
     let mut listening = server.listening();
     let now = listening.wait_for(|now| !now.refused.is_empty()).await.unwrap().clone();
     assert!(now.ports.len() == 1 && now.refused[0].contains(&port.to_string()), "{now:?}");
@@ -265,4 +269,18 @@ async fn a_client_that_asks_for_nothing_has_to_go() {
     assert_eq!(sender.send_request(request).await.unwrap().into_body().collect().await.unwrap().to_bytes(), "ahoy");
     let ended = tokio::time::timeout(Duration::from_secs(20), connection).await;
     assert!(ended.is_ok(), "it is kept for ever");
+}
+
+#[tokio::test]
+async fn only_a_load_balancer_is_believed_who_its_client_is() {
+    let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let world = world(&[pod.local_addr().unwrap()], Speaks::of(None), json!({})).await;
+    let relayed = format!("PROXY TCP4 192.0.2.7 127.0.0.1 9 80\r\n{GET}");
+    assert!(world.ask(&relayed, "").await.starts_with("HTTP/1.1 400"));
+    let relay = tokio::net::TcpSocket::new_v4().unwrap();
+    relay.bind((RELAY, 0).into()).unwrap();
+    let mut stream = relay.connect(([127, 0, 0, 1], world.port).into()).await.unwrap();
+    stream.write_all(format!("{relayed}\r\n\r\n").as_bytes()).await.unwrap();
+    let (mut asked, _) = tokio::time::timeout(Duration::from_secs(20), pod.accept()).await.unwrap().unwrap();
+    assert!(head(&mut asked).await.unwrap().to_lowercase().contains("x-forwarded-for: 192.0.2.7\r\n"));
 }

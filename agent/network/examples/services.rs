@@ -35,7 +35,11 @@ pub fn main() -> anyhow::Result<()> {
         for (service, slices) in &services {
             let name = |name: &Option<String>| name.clone().unwrap_or_default();
             let (namespace, name) = (name(&service.metadata.namespace), name(&service.metadata.name));
-            state.set(&namespace, &name, rules::ports(service, slices, "n1", &Protected::default()));
+            state.set(
+                &namespace,
+                &name,
+                rules::ports(service, slices, &rules::Here::node("n1"), &Protected::default()),
+            );
         }
         let next = program.next(&state, [], cluster);
         let mut batch = Batch::new(Family::Ipv4, "measured");

@@ -1,10 +1,11 @@
 //! What leads from one program to another: the smallest transaction between them.
 
 use imbl::ordmap::DiffItem;
-use skiff_netlink::nft::{Batch, Chain, Data, Expr, Load, REG, REG_1, Verdict};
+use skiff_netlink::nft::{Batch, Chain, Data, Expr, Family, Load, REG, REG_1, Verdict};
+use skiff_netlink::octets;
 
 use crate::layout::{self, HOST_PORTS, NODE_PORTS, REFUSE, SERVICE_IPS};
-use crate::program::{Element, Line, Program};
+use crate::program::{Affinity, Element, Line, Program};
 use crate::rules::Endpoint;
 
 /// Adds to `batch` only what differs, in an order in which nothing refers to what is not there.
@@ -21,6 +22,14 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
             }
             DiffItem::Update { .. } => {}
             DiffItem::Remove(id, _) => dead.push(id.to_string()),
+        }
+    }
+    let mut forgotten = Vec::new();
+    for difference in from.memories.diff(&to.memories) {
+        match difference {
+            DiffItem::Add(name, _) => batch.add_memory(name),
+            DiffItem::Update { .. } => {}
+            DiffItem::Remove(name, _) => forgotten.push(name),
         }
     }
     let (gone, fresh) = elements(from, to);
@@ -47,6 +56,7 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
     for name in &dead {
         batch.delete_chain(name);
     }
+    forgotten.into_iter().for_each(|name| batch.delete_map(name));
 }
 
 /// The elements that are to be taken out, and those that are to be put in.
@@ -68,7 +78,12 @@ fn elements<'a>(from: &'a Program, to: &'a Program) -> (Vec<&'a Element>, Vec<(&
 
 fn write(batch: &mut Batch, chain: &str, line: &Line) {
     match line {
-        Line::Balance { endpoints, sticky } => balance_rule(batch, chain, endpoints, *sticky),
+        Line::Balance { endpoints, sticky } => {
+            if let Some(affinity) = sticky {
+                sticky_rules(batch, chain, endpoints, affinity);
+            }
+            balance_rule(batch, chain, endpoints, sticky.is_some());
+        }
         Line::From(range, other) => {
             let mut rule = Expr::within(Load::Source, *range, true);
             rule.push(Expr::Verdict(Verdict::Goto(other.to_string())));
@@ -79,7 +94,7 @@ fn write(batch: &mut Batch, chain: &str, line: &Line) {
             let others = (!layout::MARK).to_ne_bytes();
             let rule = [
                 Expr::Load(Load::Mark, REG_1),
-                Expr::Bits { register: REG_1, mask: others, flip: mark },
+                Expr::Bits { register: REG_1, mask: others.to_vec(), flip: mark.to_vec() },
                 Expr::SetMark(REG_1),
             ];
             batch.add_rule(chain, &rule);
@@ -95,11 +110,29 @@ fn write(batch: &mut Batch, chain: &str, line: &Line) {
 }
 
 fn send_to(to: Endpoint) -> [Expr; 3] {
+    let port = Family::of(to.ip).behind(REG_1);
     [
-        Expr::Put(REG[0], to.ip.octets().to_vec()),
-        Expr::Put(REG[1], to.port.to_be_bytes().to_vec()),
-        Expr::DestinationNat { address: REG[0], port: REG[1] },
+        Expr::Put(REG_1, octets(to.ip)),
+        Expr::Put(port, to.port.to_be_bytes().to_vec()),
+        Expr::DestinationNat { address: REG_1, port },
     ]
+}
+
+/// A client goes where it was, and a new one where its address says: so all nodes choose alike, and so does a table that was made anew. Those for whom a set has no room
+/// go on to the next rule.
+fn sticky_rules(batch: &mut Batch, chain: &str, endpoints: &[Endpoint], affinity: &Affinity) {
+    let (modulus, hash) = (endpoints.len() as u32, batch.family().behind(REG_1));
+    let known = endpoints.iter().map(|to| (to, vec![Expr::InSet(affinity.clients(to), REG_1)]));
+    let chosen =
+        |nth: u32| vec![Expr::Hash { from: REG_1, to: hash, modulus }, Expr::Equal(hash, nth.to_ne_bytes().to_vec())];
+    for (to, condition) in known.chain(endpoints.iter().zip((0..).map(chosen))) {
+        let mut rule = vec![Expr::Load(Load::Source, REG_1)];
+        rule.extend(condition);
+        rule.push(Expr::Load(Load::Source, REG_1));
+        rule.push(Expr::Remember { set: affinity.clients(to), from: REG_1, seconds: affinity.seconds });
+        rule.extend(send_to(*to));
+        batch.add_rule(chain, &rule);
+    }
 }
 
 fn balance_rule(batch: &mut Batch, chain: &str, endpoints: &[Endpoint], sticky: bool) {
@@ -110,21 +143,22 @@ fn balance_rule(batch: &mut Batch, chain: &str, endpoints: &[Endpoint], sticky: 
     let elements: Vec<_> = (0u32..)
         .zip(endpoints)
         .map(|(nth, endpoint)| {
-            let mut data = endpoint.ip.octets().to_vec();
+            let mut data = octets(endpoint.ip);
             data.extend(endpoint.port.to_be_bytes());
             data.extend([0, 0]);
             (nth.to_ne_bytes().to_vec(), Data::Value(data))
         })
         .collect();
     let modulus = elements.len() as u32;
-    let set = batch.add_anonymous((TYPE_INTEGER, 4), layout::endpoint_data(), &elements);
+    let set =
+        batch.add_anonymous((TYPE_INTEGER, 4), layout::joined(&[batch.family().address(), layout::PORT]), &elements);
     let mut rule = match sticky {
         true => vec![Expr::Load(Load::Source, REG[1]), Expr::Hash { from: REG[1], to: REG[0], modulus }],
         false => vec![Expr::Random { register: REG[0], modulus }],
     };
     rule.extend([
         Expr::LookupAnonymous { set, from: REG[0], to: REG[0] },
-        Expr::DestinationNat { address: REG[0], port: REG[1] },
+        Expr::DestinationNat { address: REG[0], port: batch.family().behind(REG[0]) },
     ]);
     batch.add_rule(chain, &rule);
 }
@@ -134,19 +168,18 @@ mod tests {
     use super::*;
     use crate::config::Protocol;
     use crate::rules::{Choice, PortKey, ServicePort, ServiceState};
-    use skiff_netlink::nft::Family;
-    use std::net::Ipv4Addr;
+    use std::net::IpAddr;
 
     fn state(count: u8, changed: Option<u8>) -> ServiceState {
         let mut state = ServiceState::default();
         for n in 0..count {
             let key = PortKey { namespace: "d".into(), service: format!("s{n}"), protocol: Protocol::Tcp, port: 80 };
             let last = if changed == Some(n) { 9 } else { 2 };
-            let endpoints = vec![Endpoint { ip: Ipv4Addr::new(10, 42, n, last), port: 8080 }];
+            let endpoints = vec![Endpoint { ip: IpAddr::from([10, 42, n, last]), port: 8080 }];
             let inside = Choice { endpoints, elsewhere: false };
             state.insert(
                 key,
-                ServicePort { cluster_ips: vec![Ipv4Addr::new(10, 43, 0, n)], inside, ..ServicePort::default() },
+                ServicePort { cluster_ips: vec![IpAddr::from([10, 43, 0, n])], inside, ..ServicePort::default() },
             );
         }
         state

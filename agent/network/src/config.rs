@@ -1,6 +1,6 @@
 //! What a node's network is told.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -11,20 +11,42 @@ use skiff_netlink::Cidr;
 pub struct Config {
     /// The node's name, as endpoints carry it.
     pub node: String,
-    /// This node's share of the pod addresses, /8 to /30.
-    pub pod_cidr: Cidr,
-    /// All pods' addresses; traffic from a pod to anything outside it is masqueraded.
-    pub cluster_cidr: Cidr,
-    pub service_cidr: Cidr,
-    /// The address by which other nodes reach this one; a device here must hold it.
-    pub node_ip: Ipv4Addr,
-    /// Bytes; none: the uplink's, less 50 when the overlay encapsulates.
+    /// One for each family that pods have; a pod's first address is of the first.
+    pub ranges: Vec<Ranges>,
+    /// The addresses by which other nodes reach this one, at most one of each family; devices here must hold them. The overlay runs between the first ones.
+    pub node_ips: Vec<IpAddr>,
+    /// Bytes; none: the uplink's, less 50 (70 over IPv6) when the overlay encapsulates.
     pub mtu: Option<u32>,
     /// The cluster DNS address, put on the node's loopback so that its pods' questions are answered here, without translation.
-    pub dns_ip: Option<Ipv4Addr>,
+    pub dns_ip: Option<IpAddr>,
     /// Where the little that the kernel does not remember is kept.
     pub state_dir: PathBuf,
     pub overlay: Overlay,
+}
+
+/// The addresses of one family.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ranges {
+    /// This node's share of the pod addresses: four of them at least.
+    pub pods: Cidr,
+    /// All pods' addresses; traffic from a pod to anything outside it is masqueraded.
+    pub cluster: Cidr,
+    pub services: Cidr,
+}
+
+/// The address that a node itself has among its pods'. It answers there, and is known by it in a family of which it has no other.
+pub fn inner_address(pods: Cidr) -> IpAddr {
+    pods.nth(1).unwrap_or(pods.base())
+}
+
+/// What a pod wants of its wire.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Wishes {
+    pub host_ports: Vec<HostPort>,
+    /// The most that it receives, in bits a second.
+    pub ingress_bandwidth: Option<u64>,
+    /// The most that it sends.
+    pub egress_bandwidth: Option<u64>,
 }
 
 /// How packets get to pods of other nodes.
@@ -44,8 +66,8 @@ pub enum Overlay {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
     pub name: String,
-    pub node_ip: Ipv4Addr,
-    pub pod_cidr: Cidr,
+    pub node_ips: Vec<IpAddr>,
+    pub pod_cidrs: Vec<Cidr>,
 }
 
 /// What a service port speaks.
@@ -86,7 +108,7 @@ impl Protocol {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostPort {
     /// None: every address of the node.
-    pub host_ip: Option<Ipv4Addr>,
+    pub host_ip: Option<IpAddr>,
     pub host_port: u16,
     pub container_port: u16,
     pub protocol: Protocol,

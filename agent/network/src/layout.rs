@@ -1,4 +1,4 @@
-//! The table `skiff`: what is in it whatever services there are.
+//! The table `skiff`, of which each family of addresses has one: what is in it whatever services there are.
 //!
 //! ```text
 //! nat prerouting                                from a pod, by another's address       drop
@@ -13,15 +13,16 @@
 //!
 //! nat chains see only a connection's first packet, so none of this is paid by the others, and `refuse` may stand here too.
 
-use skiff_netlink::Cidr;
-use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Map, REG, REG_1, REG_BEHIND_NAME, Verdict};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use crate::config::Config;
+use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Map, REG, REG_1, REG_BEHIND_NAME, Verdict};
+use skiff_netlink::{Cidr, octets};
+
+use crate::config::Ranges;
 use crate::{peers, pods};
 
 /// The table's name.
 pub const TABLE: &str = "skiff";
-pub const FAMILY: Family = Family::Ipv4;
 /// address . protocol . port : verdict
 pub const SERVICE_IPS: &str = "service-ips";
 /// protocol . port : verdict
@@ -42,19 +43,25 @@ pub const MARK: u32 = 0x4000;
 const PREROUTING: &str = "prerouting";
 const SERVICES: &str = "services";
 const POSTROUTING: &str = "postrouting";
-const TYPE_ADDRESS: u32 = 7;
-const TYPE_PROTOCOL: u32 = 12;
-const TYPE_PORT: u32 = 13;
-const TYPE_DEVICE: u32 = 41;
+/// nft's number for a type, and the bytes that it takes among others.
+const PROTOCOL: (u32, u32) = (12, 4);
+pub(crate) const PORT: (u32, u32) = (13, 4);
+pub(crate) const DEVICE: (u32, u32) = (41, 16);
 
-/// nft's number for joined types.
-pub fn joined(types: &[u32]) -> u32 {
-    types.iter().fold(0, |all, one| (all << 6) | one)
+/// The same of types that are joined.
+pub fn joined(types: &[(u32, u32)]) -> (u32, u32) {
+    types.iter().fold((0, 0), |all, one| ((all.0 << 6) | one.0, all.1 + one.1))
 }
 
-/// Type and length of an endpoint (address . port) as map data.
-pub fn endpoint_data() -> (u32, u32) {
-    (joined(&[TYPE_ADDRESS, TYPE_PORT]), 8)
+/// A set whose keys have these types.
+pub(crate) fn set(name: &str, types: &[(u32, u32)]) -> Map {
+    let (key_type, key_length) = joined(types);
+    Map { name: name.to_owned(), key_type, key_length, data: None }
+}
+
+/// A map from such keys to verdicts.
+pub(crate) fn verdicts(name: &str, types: &[(u32, u32)]) -> Map {
+    Map { data: Some(None), ..set(name, types) }
 }
 
 /// The bytes of a mark as a register holds them.
@@ -63,21 +70,15 @@ pub fn mark_bytes() -> [u8; 4] {
 }
 
 /// Makes the table with no services in it.
-pub fn base(batch: &mut Batch, config: &Config) {
+pub fn base(batch: &mut Batch, ranges: &Ranges, node_ip: IpAddr) {
     batch.add_table();
-    let verdicts = |name: &str, types: &[u32]| Map {
-        name: name.to_owned(),
-        key_type: joined(types),
-        key_length: 4 * types.len() as u32,
-        data: Some(None),
-    };
-    let set = |name: &str, types: &[u32]| Map { data: None, ..verdicts(name, types) };
-    batch.add_map(&verdicts(SERVICE_IPS, &[TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT]));
-    batch.add_map(&verdicts(NODE_PORTS, &[TYPE_PROTOCOL, TYPE_PORT]));
-    batch.add_map(&verdicts(HOST_PORTS, &[TYPE_PROTOCOL, TYPE_PORT]));
-    batch.add_map(&set(OWN_PODS, &[TYPE_ADDRESS, TYPE_ADDRESS]));
-    batch.add_map(&set(OWN_ADDRESSES, &[TYPE_ADDRESS]));
-    batch.add_map(&Map { key_length: 20, ..set(OWN_SOURCES, &[TYPE_DEVICE, TYPE_ADDRESS]) });
+    let address = batch.family().address();
+    batch.add_map(&verdicts(SERVICE_IPS, &[address, PROTOCOL, PORT]));
+    batch.add_map(&verdicts(NODE_PORTS, &[PROTOCOL, PORT]));
+    batch.add_map(&verdicts(HOST_PORTS, &[PROTOCOL, PORT]));
+    batch.add_map(&set(OWN_PODS, &[address, address]));
+    batch.add_map(&set(OWN_ADDRESSES, &[address]));
+    batch.add_map(&set(OWN_SOURCES, &[DEVICE, address]));
     for name in [REFUSE, SERVICES] {
         batch.add_chain(&Chain { name: name.to_owned(), hook: None });
     }
@@ -86,12 +87,12 @@ pub fn base(batch: &mut Batch, config: &Config) {
         batch.add_chain(&Chain { name: name.to_owned(), hook: Some(hook) });
     }
     refuse(batch);
-    services(batch, config.service_cidr);
+    services(batch, ranges.services);
     own_sources_only(batch);
     for name in [PREROUTING, "output"] {
         batch.add_rule(name, &[Expr::Verdict(Verdict::Jump(SERVICES.to_owned()))]);
     }
-    postrouting(batch, config);
+    postrouting(batch, ranges, node_ip);
 }
 
 /// Policies let in by addresses: nobody may send by one that is not its own.
@@ -115,6 +116,11 @@ fn refuse(batch: &mut Batch) {
 }
 
 fn services(batch: &mut Batch, service_cidr: Cidr) {
+    let behind = batch.family().behind(REG_1);
+    let loopback = match batch.family() {
+        Family::Ipv6 => Cidr::host(Ipv6Addr::LOCALHOST.into()),
+        _ => Cidr::around(Ipv4Addr::LOCALHOST, 8),
+    };
     batch.add_rule(
         SERVICES,
         &[
@@ -127,8 +133,8 @@ fn services(batch: &mut Batch, service_cidr: Cidr) {
         SERVICES,
         &[
             Expr::Load(Load::Destination, REG[0]),
-            Expr::Load(Load::Protocol, REG[1]),
-            Expr::Load(Load::DestinationPort, REG[2]),
+            Expr::Load(Load::Protocol, behind),
+            Expr::Load(Load::DestinationPort, behind + 1),
             Expr::Verdicts(SERVICE_IPS.to_owned(), REG[0]),
         ],
     );
@@ -137,7 +143,7 @@ fn services(batch: &mut Batch, service_cidr: Cidr) {
     rule.push(Expr::Verdict(Verdict::Goto(REFUSE.to_owned())));
     batch.add_rule(SERVICES, &rule);
     for map in [NODE_PORTS, HOST_PORTS] {
-        let mut rule = Expr::within(Load::Destination, Cidr::around(std::net::Ipv4Addr::LOCALHOST, 8), false);
+        let mut rule = Expr::within(Load::Destination, loopback, false);
         rule.extend([
             Expr::Load(Load::DestinationKind, REG_1),
             Expr::Equal(REG_1, u32::from(libc::RTN_LOCAL).to_ne_bytes().to_vec()),
@@ -149,27 +155,28 @@ fn services(batch: &mut Batch, service_cidr: Cidr) {
     }
 }
 
-fn postrouting(batch: &mut Batch, config: &Config) {
+fn postrouting(batch: &mut Batch, ranges: &Ranges, node_ip: IpAddr) {
+    let behind = batch.family().behind(REG_1);
     batch.add_rule(
         POSTROUTING,
         &[
             Expr::Load(Load::Source, REG[0]),
-            Expr::Load(Load::Destination, REG[1]),
+            Expr::Load(Load::Destination, behind),
             Expr::InSet(OWN_PODS.to_owned(), REG[0]),
-            Expr::Put(REG_1, config.node_ip.octets().to_vec()),
+            Expr::Put(REG_1, octets(node_ip)),
             Expr::SourceNat { address: REG_1 },
         ],
     );
     let mut rule = vec![
         Expr::Load(Load::Mark, REG_1),
-        Expr::Bits { register: REG_1, mask: mark_bytes(), flip: [0; 4] },
+        Expr::only(REG_1, &mark_bytes()),
         Expr::Equal(REG_1, mark_bytes().to_vec()),
     ];
-    rule.extend(Expr::within(Load::Destination, config.pod_cidr, false));
+    rule.extend(Expr::within(Load::Destination, ranges.pods, false));
     rule.push(Expr::Masquerade);
     batch.add_rule(POSTROUTING, &rule);
-    let mut rule = Expr::within(Load::Source, config.pod_cidr, true);
-    rule.extend(Expr::within(Load::Destination, config.cluster_cidr, false));
+    let mut rule = Expr::within(Load::Source, ranges.pods, true);
+    rule.extend(Expr::within(Load::Destination, ranges.cluster, false));
     rule.push(Expr::Masquerade);
     batch.add_rule(POSTROUTING, &rule);
 }

@@ -1,7 +1,7 @@
 //! Which pod has which address of the node's range. In memory only: at start it is filled again from the pods' devices, so nothing can leak.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use skiff_netlink::Cidr;
 
@@ -12,7 +12,7 @@ const RESERVED: u64 = 2;
 #[derive(Debug, Clone)]
 pub struct Pool {
     range: Cidr,
-    taken: BTreeSet<Ipv4Addr>,
+    taken: BTreeSet<IpAddr>,
     next: u64,
 }
 
@@ -27,14 +27,14 @@ impl Pool {
     }
 
     /// The next free address, the most recently freed last: what still talks to a stopped pod should not meet another in its place.
-    pub fn take(&mut self) -> Option<Ipv4Addr> {
+    pub fn take(&mut self) -> Option<IpAddr> {
         let last = self.range.size().saturating_sub(1);
         let span = last.checked_sub(RESERVED).filter(|span| *span > 0)?;
         if self.taken.len() as u64 >= span {
             return None;
         }
         for step in 0..span {
-            let n = RESERVED + (self.next - RESERVED + step) % span;
+            let n = RESERVED + (self.next - RESERVED).wrapping_add(step) % span;
             let address = self.range.nth(n)?;
             if self.taken.insert(address) {
                 self.next = RESERVED + (n - RESERVED + 1) % span;
@@ -45,11 +45,11 @@ impl Pool {
     }
 
     /// Marks an address found in use; false when it is outside the range or taken.
-    pub fn adopt(&mut self, address: Ipv4Addr) -> bool {
+    pub fn adopt(&mut self, address: IpAddr) -> bool {
         self.range.contains(address) && self.taken.insert(address)
     }
 
-    pub fn free(&mut self, address: Ipv4Addr) {
+    pub fn free(&mut self, address: IpAddr) {
         self.taken.remove(&address);
     }
 }
@@ -61,9 +61,9 @@ mod tests {
     #[test]
     fn a_range_is_used_in_a_ring() {
         let mut pool = Pool::new("10.42.1.0/29".parse().unwrap());
-        let at = |n| Ipv4Addr::new(10, 42, 1, n);
+        let at = |n| IpAddr::from([10, 42, 1, n]);
         assert_eq!(pool.capacity(), 5);
-        assert!(pool.adopt(at(3)) && !pool.adopt(at(3)) && !pool.adopt(Ipv4Addr::new(10, 42, 2, 3)));
+        assert!(pool.adopt(at(3)) && !pool.adopt(at(3)) && !pool.adopt(IpAddr::from([10, 42, 2, 3])));
         assert_eq!([pool.take(), pool.take()], [Some(at(2)), Some(at(4))]);
         pool.free(at(2));
         assert_eq!([pool.take(), pool.take(), pool.take(), pool.take()], [Some(at(5)), Some(at(6)), Some(at(2)), None]);

@@ -4,25 +4,32 @@
 //! - [`rules::ports`] decides, from a watched Service and its EndpointSlices, what the node should do with traffic to it. Pure.
 //! - [`program`] turns that into nftables chains and map elements, [`change`] two such values into the smallest batch between them. Pure.
 //! - [`policies`] holds pods to their NetworkPolicies, in a table of its own.
+//! - `stack` is all of that for one family of addresses: a node has one or two. [`probe`] tries the ways to other nodes.
 //! - [`lease`] hands out pod addresses; [`peers`] decides routes. Pure.
 //!
-//! How a packet goes: a pod has one /32 address and a default route to a link-local gateway that is only a static neighbour entry; the node has a
+//! How a packet goes: a pod has one /32 (or /128) address and a default route to a link-local gateway that is only a static neighbour entry; the node has a
 //! /32 route to each pod. No bridge and no ARP take part. A connection's first packet passes chain `services`, where one map lookup finds the chain
 //! of its service port, whatever the number of services; conntrack does the rest.
 
+mod announce;
 pub mod change;
 mod config;
+mod host_ports;
 pub mod layout;
 pub mod lease;
 mod network;
+mod parameters;
 pub mod peers;
 mod pods;
 pub mod policies;
+pub mod probe;
 pub mod program;
 mod ranges;
 pub mod rules;
+mod stack;
 
-pub use config::{Config, HostPort, Overlay, Peer, Protocol};
+pub use announce::ANNOUNCE_EVERY;
+pub use config::{Config, HostPort, Overlay, Peer, Protocol, Ranges, Wishes};
 pub use network::{Network, Pod};
 pub use ranges::{check_ranges, is_taken};
 pub use rules::{Protected, ServiceState};

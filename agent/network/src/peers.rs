@@ -1,132 +1,159 @@
 //! The way to the other nodes' pods: which routes there should be, and what to change.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use skiff_netlink::route::{Mac, Route, Rt};
+use skiff_netlink::route::{Address, Mac, Route, Rt};
 use skiff_netlink::{Cidr, Result};
 
 use crate::config::{Config, Overlay, Peer};
-use crate::pods::PROTOCOL;
+use crate::pods::{PROTOCOL, folded};
 
 /// The overlay's device, VXLAN network and UDP port (IANA's, RFC 7348).
 pub const DEVICE: &str = "skiff.vx";
 const NETWORK_ID: u32 = 0x5f;
-const UDP_PORT: u16 = 4789;
-/// What VXLAN adds to a packet: Ethernet, IPv4, UDP and its own header.
-pub const OVERHEAD_BYTES: u32 = 50;
+pub const UDP_PORT: u16 = 4789;
 
-/// How to reach one node's pods.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
-    Direct { node_ip: Ipv4Addr },
-    Tunnel { node_ip: Ipv4Addr },
+/// What VXLAN adds to a packet: Ethernet, IP, UDP and its own header.
+pub fn overhead_bytes(config: &Config) -> u32 {
+    if config.node_ips.first().is_some_and(IpAddr::is_ipv6) { 70 } else { 50 }
 }
 
-/// The ways there should be, by the range of pods they lead to. This node itself, and ranges that overlap its own, are left out.
-pub fn ways(config: &Config, uplink: Cidr, peers: &[Peer]) -> BTreeMap<Cidr, Way> {
-    peers
-        .iter()
-        .filter(|peer| {
-            peer.name != config.node && peer.node_ip != config.node_ip && !peer.pod_cidr.overlaps(&config.pod_cidr)
-        })
-        .map(|peer| {
-            let node_ip = peer.node_ip;
-            let direct = match config.overlay {
-                Overlay::Auto => uplink.contains(node_ip),
-                Overlay::Direct => true,
-                Overlay::Vxlan => false,
-            };
-            (peer.pod_cidr, if direct { Way::Direct { node_ip } } else { Way::Tunnel { node_ip } })
-        })
+/// Where one of this node's addresses is.
+#[derive(Debug, Clone, Copy)]
+pub struct Uplink {
+    pub device: u32,
+    pub subnet: Cidr,
+    pub mtu: u32,
+}
+
+/// How to reach one node's pods of one family.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Way {
+    Direct { node_ip: IpAddr, device: u32 },
+    Tunnel { node_ip: IpAddr, mac: Mac },
+}
+
+/// The ways there should be, by the range of pods they lead to. This node itself, ranges that overlap its own, and families that it has not are left out.
+pub fn ways(config: &Config, uplinks: &[Uplink], peers: &[Peer]) -> BTreeMap<Cidr, Way> {
+    let is_other =
+        |peer: &&Peer| peer.name != config.node && !peer.node_ips.iter().any(|ip| config.node_ips.contains(ip));
+    let all = peers.iter().filter(is_other).flat_map(|peer| peer.pod_cidrs.iter().map(move |to| (peer, *to)));
+    all.filter(|(_, to)| own_pods(config, *to).is_some_and(|own| !own.overlaps(to)))
+        .filter_map(|(peer, to)| Some((to, way(config.overlay, uplinks, peer, to)?)))
         .collect()
 }
 
-/// The link-layer address of a node's overlay device follows from its range of pods, so that nobody has to ask.
+/// A plain route needs both nodes to have an address of the pods' family; the overlay carries either.
+fn way(overlay: Overlay, uplinks: &[Uplink], peer: &Peer, to: Cidr) -> Option<Way> {
+    let address = |uplink: &Uplink| peer.node_ips.iter().copied().find(|ip| uplink.subnet.is_of_family(*ip));
+    if let Some(uplink) = uplinks.iter().find(|uplink| uplink.subnet.is_of_family(to.base()))
+        && let Some(node_ip) = address(uplink)
+        && (overlay == Overlay::Direct || overlay == Overlay::Auto && uplink.subnet.contains(node_ip))
+    {
+        return Some(Way::Direct { node_ip, device: uplink.device });
+    }
+    Some(Way::Tunnel { node_ip: address(uplinks.first()?)?, mac: tunnel_mac(*peer.pod_cidrs.first()?) })
+}
+
+/// This node's pods of the same family as others.
+pub(crate) fn own_pods(config: &Config, others: Cidr) -> Option<Cidr> {
+    config.ranges.iter().map(|ranges| ranges.pods).find(|own| own.is_of_family(others.base()))
+}
+
+/// The link-layer address of a node's overlay device follows from its first range of pods, so that nobody has to ask.
 pub fn tunnel_mac(pod_cidr: Cidr) -> Mac {
-    let [a, b, c, d] = pod_cidr.base().octets();
+    let [a, b, c, d] = folded(pod_cidr.base());
     [0x0e, 0x5c, a, b, c, d]
 }
 
 /// Makes the overlay's device, or finds it.
 pub fn tunnel_device(rt: &mut Rt, config: &Config, mtu: u32) -> Result<u32> {
-    if let Some(link) = rt.link(DEVICE)? {
-        return Ok(link.index);
+    if let (None, [local, ..], [first, ..]) = (rt.link(DEVICE)?, &config.node_ips[..], &config.ranges[..]) {
+        rt.add_vxlan(DEVICE, NETWORK_ID, UDP_PORT, *local, tunnel_mac(first.pods), mtu)?;
     }
-    rt.add_vxlan(DEVICE, NETWORK_ID, UDP_PORT, config.node_ip, tunnel_mac(config.pod_cidr), mtu)?;
     let index = rt.link(DEVICE)?.map(|link| link.index).unwrap_or_default();
     rt.set_up(index)?;
-    rt.add_address(skiff_netlink::route::Address {
-        index,
-        ip: config.pod_cidr.base(),
-        prefix: 32,
-        scope: libc::RT_SCOPE_UNIVERSE,
-    })?;
+    for ranges in &config.ranges {
+        rt.add_address(Address::host(index, ranges.pods.base(), libc::RT_SCOPE_UNIVERSE))?;
+    }
     Ok(index)
 }
 
-/// Opens a way. `device` is the uplink for a direct one, the overlay's for a tunnel.
-pub fn open(rt: &mut Rt, config: &Config, device: u32, to: Cidr, way: Way) -> Result<()> {
+/// What the other end of the overlay is called: only a neighbour entry knows it. IPv6 takes nothing but a link-local address on trust.
+fn gateway(to: Cidr) -> IpAddr {
+    let link_local = 0xfe80 << 112 | 1 << 32 | u128::from(u32::from_be_bytes(folded(to.base())));
+    if to.base().is_ipv4() { to.base() } else { IpAddr::V6(link_local.into()) }
+}
+
+fn route(tunnel: u32, to: Cidr, way: Way) -> Route {
     match way {
-        Way::Direct { node_ip } => rt.add_route(&Route { via: Some(node_ip), ..Route::direct(to, device, PROTOCOL) }),
-        Way::Tunnel { node_ip } => {
-            rt.add_forwarding(device, tunnel_mac(to), node_ip)?;
-            rt.add_neighbour(device, to.base(), tunnel_mac(to))?;
-            let source = Some(config.pod_cidr.base());
-            rt.add_route(&Route { via: Some(to.base()), onlink: true, source, ..Route::direct(to, device, PROTOCOL) })
+        Way::Direct { node_ip, device } => Route { via: Some(node_ip), ..Route::direct(to, device, PROTOCOL) },
+        Way::Tunnel { .. } => {
+            Route { via: Some(gateway(to)), onlink: to.base().is_ipv4(), ..Route::direct(to, tunnel, PROTOCOL) }
         }
     }
 }
 
+/// Opens a way, in place of any other to that range. `tunnel`: the overlay's device.
+pub fn open(rt: &mut Rt, config: &Config, tunnel: u32, to: Cidr, way: Way) -> Result<()> {
+    let mut route = route(tunnel, to, way);
+    if let Way::Tunnel { node_ip, mac } = way {
+        rt.add_forwarding(tunnel, mac, node_ip)?;
+        rt.add_neighbour(tunnel, gateway(to), mac)?;
+        route.source = own_pods(config, to).map(|own| own.base());
+    }
+    rt.add_route(&route)
+}
+
 /// Closes a way.
-pub fn close(rt: &mut Rt, device: u32, to: Cidr, way: Way) -> Result<()> {
+pub fn close(rt: &mut Rt, tunnel: u32, to: Cidr, way: Way) -> Result<()> {
+    rt.delete_route(&route(tunnel, to, way))?;
     match way {
-        Way::Direct { node_ip } => {
-            rt.delete_route(&Route { via: Some(node_ip), ..Route::direct(to, device, PROTOCOL) })
+        Way::Tunnel { node_ip, mac } if tunnel != 0 => {
+            rt.delete_neighbour(tunnel, gateway(to))?;
+            rt.delete_forwarding(tunnel, mac, node_ip)
         }
-        Way::Tunnel { node_ip } => {
-            rt.delete_route(&Route { via: Some(to.base()), onlink: true, ..Route::direct(to, device, PROTOCOL) })?;
-            rt.delete_neighbour(device, to.base())?;
-            rt.delete_forwarding(device, tunnel_mac(to), node_ip)
-        }
+        _ => Ok(()),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::Ranges;
 
     #[test]
     fn a_node_on_the_link_is_reached_directly() {
-        let cidr = |text: &str| text.parse::<Cidr>().unwrap();
-        let mut config = Config {
-            node: "a1".into(),
-            pod_cidr: cidr("10.42.1.0/24"),
-            cluster_cidr: cidr("10.42.0.0/16"),
-            service_cidr: cidr("10.43.0.0/16"),
-            node_ip: Ipv4Addr::new(172, 31, 0, 1),
-            mtu: None,
-            dns_ip: None,
-            state_dir: "/nowhere".into(),
-            overlay: Overlay::Auto,
+        let cidrs = |text: &str| Cidr::of_each_family(text).unwrap();
+        let ips = |text: &str| text.split(',').map(|ip| ip.parse().unwrap()).collect::<Vec<IpAddr>>();
+        let check = |overlay, own: &str, (node_ips, pod_cidrs): (&str, &str), expect: &str| {
+            let ranges = cidrs("10.42.1.0/24,fd42:1::/64").into_iter().map(|pods| Ranges {
+                pods,
+                cluster: pods,
+                services: pods,
+            });
+            let (node, ranges, state_dir) = ("a1".into(), ranges.collect(), "/nowhere".into());
+            let config = Config { node, ranges, node_ips: ips(own), mtu: None, dns_ip: None, state_dir, overlay };
+            let uplinks: Vec<_> =
+                ips(own).iter().map(|ip| Uplink { device: 2, subnet: Cidr::around(*ip, 24), mtu: 1500 }).collect();
+            let peer = Peer { name: "a2".into(), node_ips: ips(node_ips), pod_cidrs: cidrs(pod_cidrs) };
+            let word = |way| match way {
+                Way::Direct { node_ip, .. } => format!("by {node_ip}"),
+                Way::Tunnel { node_ip, .. } => format!("tunnel to {node_ip}"),
+            };
+            assert_eq!(ways(&config, &uplinks, &[peer]).into_values().map(word).collect::<Vec<_>>().join(", "), expect);
         };
-        let peer = |name: &str, node_ip: [u8; 4], range: &str| Peer {
-            name: name.into(),
-            node_ip: node_ip.into(),
-            pod_cidr: cidr(range),
-        };
-        let near = Ipv4Addr::new(172, 31, 0, 2);
-        let far = Ipv4Addr::new(192, 168, 7, 7);
-        let peers = [
-            peer("a1", [172, 31, 0, 1], "10.42.1.0/24"),
-            peer("a2", near.octets(), "10.42.2.0/24"),
-            peer("a3", far.octets(), "10.42.3.0/24"),
-            peer("liar", [172, 31, 0, 9], "10.42.0.0/16"),
-        ];
-        let uplink = cidr("172.31.0.0/24");
-        let expect = |a2, a3| BTreeMap::from([(cidr("10.42.2.0/24"), a2), (cidr("10.42.3.0/24"), a3)]);
-        assert_eq!(ways(&config, uplink, &peers), expect(Way::Direct { node_ip: near }, Way::Tunnel { node_ip: far }));
-        config.overlay = Overlay::Vxlan;
-        assert_eq!(ways(&config, uplink, &peers), expect(Way::Tunnel { node_ip: near }, Way::Tunnel { node_ip: far }));
+        let (own, four, both) = ("172.31.0.1,fd31::1", "10.42.2.0/24", "10.42.2.0/24,fd42:2::/64");
+        check(Overlay::Auto, own, ("172.31.0.2", four), "by 172.31.0.2");
+        check(Overlay::Auto, own, ("192.168.7.7", four), "tunnel to 192.168.7.7");
+        check(Overlay::Vxlan, own, ("172.31.0.2", four), "tunnel to 172.31.0.2");
+        check(Overlay::Auto, own, ("172.31.0.2,fd31::2", both), "by 172.31.0.2, by fd31::2");
+        check(Overlay::Auto, own, ("172.31.0.2", both), "by 172.31.0.2, tunnel to 172.31.0.2");
+        check(Overlay::Auto, "fd31::1", ("172.31.0.2,fd99::2", both), "tunnel to fd99::2, tunnel to fd99::2");
+        // No family in common; this node's own address; its own pods.
+        check(Overlay::Auto, "fd31::1", ("172.31.0.2", both), "");
+        check(Overlay::Auto, own, ("172.31.0.1", four), "");
+        check(Overlay::Auto, own, ("172.31.0.9", "10.42.0.0/16"), "");
     }
 }

@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use skiff_netlink::Cidr;
+use skiff_netlink::nft::Family;
+use skiff_netlink::{Cidr, octets};
 
 use crate::config::{HostPort, Protocol};
 use crate::layout::{HOST_PORTS, NODE_PORTS, SERVICE_IPS};
@@ -53,22 +54,42 @@ impl fmt::Display for ChainId {
 /// One rule of a chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Line {
-    /// Send to one of the endpoints; a sticky client always to the same.
+    /// Send to one of the endpoints; a sticky client to the one that it had.
     Balance {
         endpoints: Vec<Endpoint>,
-        sticky: bool,
+        sticky: Option<Affinity>,
     },
     /// Connections from this range are another chain's.
     From(Cidr, ChainId),
     /// The answer must come back through this node.
     Mark,
     /// To a pod's port, when the packet is for this address of the node (any, when none).
-    Host(Option<Ipv4Addr>, Endpoint),
+    Host(Option<IpAddr>, Endpoint),
     Drop,
     Refuse,
 }
 
+/// Each endpoint of a service port has a set of the clients that were sent to it lately.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Affinity {
+    key: PortKey,
+    pub seconds: u32,
+}
+
+impl Affinity {
+    /// The set's name.
+    pub fn clients(&self, of: &Endpoint) -> String {
+        format!("{}/{}/{}", ChainId::Inside(self.key.clone()), of.ip.to_string().replace(':', "-"), of.port)
+    }
+}
+
 impl Line {
+    /// The sets of clients that it needs.
+    fn memories(&self) -> Vec<String> {
+        let Line::Balance { endpoints, sticky: Some(affinity) } = self else { return Vec::new() };
+        endpoints.iter().map(|endpoint| affinity.clients(endpoint)).collect()
+    }
+
     fn endpoints(&self) -> &[Endpoint] {
         match self {
             Line::Balance { endpoints, .. } => endpoints,
@@ -98,18 +119,30 @@ pub struct Program {
     pub(crate) claims: OrdMap<Element, BTreeSet<ChainId>>,
     /// Where connections are sent, by protocol number, and by how many rules.
     endpoints: OrdMap<(u8, Endpoint), usize>,
+    /// The sets of [`Affinity`], and how many rules need each.
+    pub(crate) memories: OrdMap<String, usize>,
+}
+
+/// Counts one less; what nobody has any more goes.
+fn uncount<K: Ord + Clone>(counts: &mut OrdMap<K, usize>, key: K) {
+    match counts.get_mut(&key) {
+        Some(count) if *count > 1 => *count -= 1,
+        _ => drop(counts.remove(&key)),
+    }
 }
 
 impl Program {
-    /// The program for these services, and for the host ports of this node's pods, that follows on this one.
+    /// The program for these services, and for the host ports of this node's pods, that follows on this one. It is for the family of `cluster_cidr`.
     pub fn next<'a>(
         &self,
         services: &ServiceState,
-        hosts: impl IntoIterator<Item = (Ipv4Addr, &'a [HostPort])>,
+        hosts: impl IntoIterator<Item = (IpAddr, &'a [HostPort])>,
         cluster_cidr: Cidr,
     ) -> Program {
         let mut next = Program { services: services.clone(), ..self.clone() };
         for (key, port) in self.services.differences(services) {
+            let port = port.and_then(|port| port.of_family(Family::of(cluster_cidr.base())));
+            let port = port.as_ref();
             next.put(ChainId::Inside(key.clone()), port.map(|port| inside(key, port)));
             next.put(ChainId::Outside(key.clone()), port.and_then(|port| outside(key, port, cluster_cidr)));
             next.put(ChainId::Guarded(key.clone()), port.and_then(|port| guarded(key, port)));
@@ -152,12 +185,9 @@ impl Program {
                 }
             }
             for endpoint in before.lines.iter().flat_map(Line::endpoints) {
-                let count = self.endpoints.entry((protocol, *endpoint)).or_default();
-                *count = count.saturating_sub(1);
-                if *count == 0 {
-                    self.endpoints.remove(&(protocol, *endpoint));
-                }
+                uncount(&mut self.endpoints, (protocol, *endpoint));
             }
+            before.lines.iter().flat_map(Line::memories).for_each(|name| uncount(&mut self.memories, name));
             self.chains.remove(&id);
         }
         if let Some(body) = body {
@@ -167,6 +197,7 @@ impl Program {
             for endpoint in body.lines.iter().flat_map(Line::endpoints) {
                 *self.endpoints.entry((protocol, *endpoint)).or_default() += 1;
             }
+            body.lines.iter().flat_map(Line::memories).for_each(|name| *self.memories.entry(name).or_default() += 1);
             self.chains.insert(id, Arc::new(body));
         }
     }
@@ -174,7 +205,7 @@ impl Program {
 
 fn inside(key: &PortKey, port: &ServicePort) -> Body {
     let elements = port.cluster_ips.iter().map(|ip| (SERVICE_IPS, address_key(*ip, key.protocol, key.port)));
-    Body { lines: vec![balance(&port.inside, port.sticky)], elements: elements.collect() }
+    Body { lines: vec![balance(key, &port.inside, port.sticky)], elements: elements.collect() }
 }
 
 /// None for a port that is not to be had from outside.
@@ -186,7 +217,7 @@ fn outside(key: &PortKey, port: &ServicePort, cluster_cidr: Cidr) -> Option<Body
     let elements: Vec<_> = external.chain(node_port).collect();
     let first = if port.keep_client { Line::From(cluster_cidr, ChainId::Inside(key.clone())) } else { Line::Mark };
     let is_wanted = !elements.is_empty() || !port.balancer_ips.is_empty();
-    is_wanted.then(|| Body { lines: vec![first, balance(&port.outside, port.sticky)], elements })
+    is_wanted.then(|| Body { lines: vec![first, balance(key, &port.outside, port.sticky)], elements })
 }
 
 /// None for a port to which everybody may come.
@@ -198,17 +229,24 @@ fn guarded(key: &PortKey, port: &ServicePort) -> Option<Body> {
 }
 
 /// Several pods may have the same port, at different addresses of the node.
-fn host_chains<'a>(hosts: impl IntoIterator<Item = (Ipv4Addr, &'a [HostPort])>) -> BTreeMap<ChainId, Body> {
+fn host_chains<'a>(hosts: impl IntoIterator<Item = (IpAddr, &'a [HostPort])>) -> BTreeMap<ChainId, Body> {
     let mut chains: BTreeMap<ChainId, Body> = BTreeMap::new();
     for (pod, port) in hosts.into_iter().flat_map(|(pod, ports)| ports.iter().map(move |port| (pod, port))) {
+        if port.host_ip.is_some_and(|ip| !Family::of(pod).has(ip)) {
+            continue;
+        }
         let chain = chains.entry(ChainId::Host(port.protocol, port.host_port)).or_default();
         chain.elements = vec![(HOST_PORTS, port_key(port.protocol, port.host_port))];
-        chain.lines.push(Line::Host(port.host_ip, Endpoint { ip: pod, port: port.container_port }));
+        chain.lines.push(Line::Host(
+            port.host_ip.filter(|ip| !ip.is_unspecified()),
+            Endpoint { ip: pod, port: port.container_port },
+        ));
     }
     chains
 }
 
-fn balance(choice: &Choice, sticky: bool) -> Line {
+fn balance(key: &PortKey, choice: &Choice, sticky: Option<u32>) -> Line {
+    let sticky = sticky.map(|seconds| Affinity { key: key.clone(), seconds });
     match (choice.endpoints.is_empty(), choice.elsewhere) {
         (false, _) => Line::Balance { endpoints: choice.endpoints.clone(), sticky },
         (true, true) => Line::Drop,
@@ -216,8 +254,8 @@ fn balance(choice: &Choice, sticky: bool) -> Line {
     }
 }
 
-fn address_key(ip: Ipv4Addr, protocol: Protocol, port: u16) -> Vec<u8> {
-    let mut key = ip.octets().to_vec();
+fn address_key(ip: IpAddr, protocol: Protocol, port: u16) -> Vec<u8> {
+    let mut key = octets(ip);
     key.extend(port_key(protocol, port));
     key
 }
@@ -231,7 +269,7 @@ fn port_key(protocol: Protocol, port: u16) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    fn port(service: &str, cluster_ip: Ipv4Addr) -> (PortKey, ServicePort) {
+    fn port(service: &str, cluster_ip: IpAddr) -> (PortKey, ServicePort) {
         let key = PortKey { namespace: "d".into(), service: service.into(), protocol: Protocol::Tcp, port: 80 };
         (key, ServicePort { cluster_ips: vec![cluster_ip], ..ServicePort::default() })
     }
@@ -248,8 +286,8 @@ mod tests {
 
     #[test]
     fn an_external_address_never_shadows_a_cluster_address() {
-        let victim = Ipv4Addr::new(10, 43, 0, 1);
-        let mut ports = [port("s0", Ipv4Addr::new(10, 43, 0, 0)), port("s1", victim)];
+        let victim = IpAddr::from([10, 43, 0, 1]);
+        let mut ports = [port("s0", IpAddr::from([10, 43, 0, 0])), port("s1", victim)];
         // The first by name claims what the second was given.
         ports[0].1.external_ips = vec![victim];
         assert_eq!(kept(ports, (SERVICE_IPS, address_key(victim, Protocol::Tcp, 80))), "svc/d/s1/tcp/80");
@@ -257,9 +295,9 @@ mod tests {
 
     #[test]
     fn who_may_come_to_a_load_balancer_is_asked_first() {
-        let (balancer, range) = (Ipv4Addr::new(192, 0, 2, 1), "198.51.100.0/24".parse().unwrap());
+        let (balancer, range) = (IpAddr::from([192, 0, 2, 1]), "198.51.100.0/24".parse().unwrap());
         let check = |allowed: Option<Vec<Cidr>>, expect: &str| {
-            let mut ports = [0, 1].map(|n| port(&format!("s{n}"), Ipv4Addr::new(10, 43, 0, n)));
+            let mut ports = [0, 1].map(|n| port(&format!("s{n}"), IpAddr::from([10, 43, 0, n])));
             (ports[0].1.balancer_ips, ports[0].1.allowed) = (vec![balancer], allowed);
             assert_eq!(kept(ports, (SERVICE_IPS, address_key(balancer, Protocol::Tcp, 80))), expect);
         };
@@ -270,7 +308,7 @@ mod tests {
 
     #[test]
     fn two_claims_to_a_port_keep_the_first() {
-        let mut ports = [0, 1].map(|n| port(&format!("s{n}"), Ipv4Addr::new(10, 43, 0, n)));
+        let mut ports = [0, 1].map(|n| port(&format!("s{n}"), IpAddr::from([10, 43, 0, n])));
         ports.iter_mut().for_each(|(_, port)| port.node_port = Some(30001));
         assert_eq!(kept(ports, (NODE_PORTS, port_key(Protocol::Tcp, 30001))), "ext/d/s0/tcp/80");
     }

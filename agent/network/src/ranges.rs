@@ -4,6 +4,7 @@ use anyhow::{Result, bail};
 use skiff_netlink::Cidr;
 use skiff_netlink::route::{Route, Rt};
 
+use crate::config::Ranges;
 use crate::pods::PROTOCOL;
 
 /// Checks a new cluster's ranges for pods and services against each other and against what this host routes.
@@ -15,7 +16,19 @@ pub fn check_ranges(pods: Cidr, services: Cidr) -> Result<()> {
     check_host(pods, services, &Rt::open()?.routes()?)
 }
 
-pub(crate) fn check_apart(pods: Cidr, services: Cidr) -> Result<()> {
+/// The same for a node, with its own share.
+pub(crate) fn check_node(Ranges { pods, cluster, services }: Ranges, routes: &[Route]) -> Result<()> {
+    if !cluster.contains(pods.base()) || pods.prefix() < cluster.prefix() {
+        bail!("the node's pod range {pods} is not within the cluster's {cluster}");
+    }
+    if pods.size() < 4 {
+        bail!("the node's pod range {pods} has no room for a pod: it needs four addresses at least");
+    }
+    check_apart(cluster, services)?;
+    check_host(cluster, services, routes)
+}
+
+fn check_apart(pods: Cidr, services: Cidr) -> Result<()> {
     if pods.overlaps(&services) {
         bail!("the pods' range {pods} and the services' {services} overlap: choose ranges apart");
     }
@@ -23,8 +36,8 @@ pub(crate) fn check_apart(pods: Cidr, services: Cidr) -> Result<()> {
 }
 
 /// Routes of ours, of one host only, and the default route take nothing away.
-pub(crate) fn check_host(pods: Cidr, services: Cidr, routes: &[Route]) -> Result<()> {
-    let foreign = || routes.iter().filter(|r| r.protocol != PROTOCOL && (1..32).contains(&r.to.prefix()));
+fn check_host(pods: Cidr, services: Cidr, routes: &[Route]) -> Result<()> {
+    let foreign = || routes.iter().filter(|r| r.protocol != PROTOCOL && r.to.prefix() > 0 && r.to.size() > 1);
     for (range, whose) in [(pods, "pods"), (services, "services")] {
         if let Some(route) = foreign().find(|route| route.to.overlaps(&range)) {
             bail!(

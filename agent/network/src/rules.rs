@@ -4,7 +4,7 @@
 //! that still serve while they terminate; a `Local` traffic policy keeps to endpoints on this node, and drops when it has none here.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service, Servi
 use k8s_openapi::api::discovery::v1::{Endpoint as SliceEndpoint, EndpointSlice};
 
 use skiff_netlink::Cidr;
+use skiff_netlink::nft::Family;
 
 use crate::config::Protocol;
 
@@ -28,29 +29,59 @@ pub struct PortKey {
 /// Where a connection may be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Endpoint {
-    pub ip: Ipv4Addr,
+    pub ip: IpAddr,
     pub port: u16,
 }
 
 /// One port of one service, decided for this node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServicePort {
-    pub cluster_ips: Vec<Ipv4Addr>,
+    pub cluster_ips: Vec<IpAddr>,
     /// Addresses outside the cluster's ranges that lead here.
-    pub external_ips: Vec<Ipv4Addr>,
+    pub external_ips: Vec<IpAddr>,
     /// The same of a load balancer, to which not everybody may come.
-    pub balancer_ips: Vec<Ipv4Addr>,
+    pub balancer_ips: Vec<IpAddr>,
     /// Who may come to the load balancer (`loadBalancerSourceRanges`); None: everybody.
     pub allowed: Option<Vec<Cidr>>,
     pub node_port: Option<u16>,
-    /// A client keeps its endpoint (`sessionAffinity: ClientIP`), as long as the endpoints stay the same.
-    pub sticky: bool,
+    /// A client keeps its endpoint (`sessionAffinity: ClientIP`) for so many seconds after its last connection.
+    pub sticky: Option<u32>,
     /// For connections to a cluster IP.
     pub inside: Choice,
     /// For connections to a node port or an external IP.
     pub outside: Choice,
     /// The client's address must stay visible: outside traffic goes to this node's endpoints only (`externalTrafficPolicy: Local`).
     pub keep_client: bool,
+}
+
+impl ServicePort {
+    /// What of it concerns one family; None where the service has no address of that.
+    pub(crate) fn of_family(&self, family: Family) -> Option<ServicePort> {
+        let mut port = self.clone();
+        for ips in [&mut port.cluster_ips, &mut port.external_ips, &mut port.balancer_ips] {
+            ips.retain(|ip| family.has(*ip));
+        }
+        for choice in [&mut port.inside, &mut port.outside] {
+            choice.endpoints.retain(|endpoint| family.has(endpoint.ip));
+        }
+        // A list without a range of this family lets nobody of it in.
+        port.allowed.iter_mut().for_each(|all| all.retain(|range| family.has(range.base())));
+        (!port.cluster_ips.is_empty()).then_some(port)
+    }
+}
+
+/// The node that is decided for.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Here {
+    pub node: String,
+    pub zone: Option<String>,
+}
+
+impl Here {
+    /// In no zone.
+    pub fn node(name: &str) -> Here {
+        Here { node: name.to_owned(), zone: None }
+    }
 }
 
 /// The endpoints to balance over.
@@ -74,16 +105,21 @@ pub struct Protected {
     /// The cluster's ranges: services' and pods' addresses, cluster DNS among them.
     pub ranges: Vec<Cidr>,
     /// The nodes and the servers.
-    pub addresses: BTreeSet<Ipv4Addr>,
+    pub addresses: BTreeSet<IpAddr>,
     /// The other nodes: what a load balancer leads to one of them is served there.
-    pub others: BTreeSet<Ipv4Addr>,
+    pub others: BTreeSet<IpAddr>,
 }
 
 impl Protected {
     /// Whether an external address may lead to a service on this node. `by_status`: a load balancer's controller gave it, whose right
     /// that is, also for the node's own address.
-    fn leaves(&self, ip: Ipv4Addr, by_status: bool) -> bool {
-        let special = ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || ip.is_broadcast();
+    fn leaves(&self, ip: IpAddr, by_status: bool) -> bool {
+        let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        let special = ip.is_loopback()
+            || ip.is_unspecified()
+            || ip.is_multicast()
+            || ip == IpAddr::from([255; 4])
+            || is_link_local;
         let of_nodes = if by_status { &self.others } else { &self.addresses };
         !special && !self.ranges.iter().any(|range| range.contains(ip)) && !of_nodes.contains(&ip)
     }
@@ -123,12 +159,12 @@ impl ServiceState {
     }
 }
 
-/// What `node` should do with traffic to a service, whose slices these are. Headless services and services of other kinds of address have no ports here, and
+/// What a node should do with traffic to a service, whose slices these are. Headless services and services of other kinds of address have no ports here, and
 /// external addresses that are `protected` are left out.
 pub fn ports(
     service: &Service,
     slices: &[Arc<EndpointSlice>],
-    node: &str,
+    here: &Here,
     protected: &Protected,
 ) -> Vec<(PortKey, ServicePort)> {
     let Some(spec) = &service.spec else { return Vec::new() };
@@ -140,7 +176,14 @@ pub fn ports(
     let allowed = spec.load_balancer_source_ranges.as_deref().and_then(allowed);
     let keep_client = spec.external_traffic_policy.as_deref() == Some("Local");
     let inside_local = spec.internal_traffic_policy.as_deref() == Some("Local");
-    let sticky = spec.session_affinity.as_deref() == Some("ClientIP");
+    let seconds = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
+    let sticky =
+        (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| seconds.unwrap_or(10_800).unsigned_abs());
+    let preferred = match spec.traffic_distribution.as_deref() {
+        Some("PreferSameNode") => Distance::Node,
+        Some("PreferSameZone" | "PreferClose") => Distance::Zone,
+        _ => Distance::Cluster,
+    };
     spec.ports
         .iter()
         .flatten()
@@ -152,7 +195,7 @@ pub fn ports(
                 protocol,
                 port: number(port.port)?,
             };
-            let candidates = candidates(slices, port, protocol, node);
+            let candidates = candidates(slices, port, protocol, here);
             let given = balancer_ips(service, port.port, protocol).filter(|ip| protected.leaves(*ip, true));
             let decided = ServicePort {
                 cluster_ips: cluster_ips.clone(),
@@ -161,8 +204,8 @@ pub fn ports(
                 allowed: allowed.clone(),
                 node_port: port.node_port.and_then(number),
                 sticky,
-                inside: choose(&candidates, inside_local),
-                outside: choose(&candidates, keep_client),
+                inside: choose(&candidates, inside_local, preferred),
+                outside: choose(&candidates, keep_client, preferred),
                 keep_client,
             };
             Some((key, decided))
@@ -170,22 +213,26 @@ pub fn ports(
         .collect()
 }
 
-/// Who may come to a load balancer; None where no range is named. A list without an IPv4 range lets nobody in: no client has another address here.
+/// Who may come to a load balancer; None where no range is named.
 fn allowed(ranges: &[String]) -> Option<Vec<Cidr>> {
-    // The API takes ranges with bits set beyond the prefix.
-    let read = |range: &String| {
-        let (address, prefix) = range.trim().split_once('/')?;
-        let prefix = prefix.parse::<u8>().ok().filter(|bits| *bits <= 32)?;
-        Some(Cidr::around(address.parse().ok()?, prefix))
-    };
-    (!ranges.is_empty()).then(|| ranges.iter().filter_map(read).collect())
+    (!ranges.is_empty()).then(|| ranges.iter().filter_map(|range| Cidr::lenient(range)).collect())
 }
 
-/// The service's IPv4 cluster addresses; none for a headless one.
-pub fn cluster_ips(service: &Service) -> Vec<Ipv4Addr> {
+/// The port at which load balancers ask whether this node has endpoints of a service (`healthCheckNodePort`), and how many ready ones it has.
+pub fn health(service: &Service, slices: &[Arc<EndpointSlice>], here: &Here) -> Option<(u16, usize)> {
+    let port = number(service.spec.as_ref()?.health_check_node_port?)?;
+    let all =
+        slices.iter().flat_map(|slice| slice.endpoints.iter().flatten()).filter_map(|one| candidate(one, 0, here));
+    let ready = all.filter(|one| one.ready && one.distance == Distance::Node).map(|one| one.at.ip);
+    let (four, six): (BTreeSet<_>, BTreeSet<_>) = ready.partition(IpAddr::is_ipv4);
+    Some((port, four.len().max(six.len())))
+}
+
+/// The service's cluster addresses; none for a headless one.
+pub fn cluster_ips(service: &Service) -> Vec<IpAddr> {
     let Some(spec) = &service.spec else { return Vec::new() };
     let many = spec.cluster_ips.iter().flatten();
-    let set: BTreeSet<Ipv4Addr> = spec.cluster_ip.iter().chain(many).filter_map(|ip| ip.parse().ok()).collect();
+    let set: BTreeSet<IpAddr> = spec.cluster_ip.iter().chain(many).filter_map(|ip| ip.parse().ok()).collect();
     set.into_iter().collect()
 }
 
@@ -195,7 +242,7 @@ pub fn is_external(service: &Service) -> bool {
 }
 
 /// The addresses outside of the cluster that a service names itself.
-fn external_ips(service: &Service) -> impl Iterator<Item = Ipv4Addr> {
+fn external_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
     let named = service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten());
     named.filter_map(|ip| ip.parse().ok())
 }
@@ -205,8 +252,16 @@ fn balancer(service: &Service) -> impl Iterator<Item = &LoadBalancerIngress> {
     balancer.flat_map(|balancer| balancer.ingress.iter().flatten())
 }
 
+/// The addresses of a load balancer for which a node may answer.
+pub fn announceable(service: &Service, protected: &Protected) -> Vec<IpAddr> {
+    balancer(service)
+        .filter_map(|given| given.ip.as_ref()?.parse().ok())
+        .filter(|ip| protected.leaves(*ip, false))
+        .collect()
+}
+
 /// The addresses at which a load balancer has a port of a service. One that names no ports has them all.
-fn balancer_ips(service: &Service, port: i32, protocol: Protocol) -> impl Iterator<Item = Ipv4Addr> {
+fn balancer_ips(service: &Service, port: i32, protocol: Protocol) -> impl Iterator<Item = IpAddr> {
     let has_port = move |given: &&LoadBalancerIngress| {
         let is_it = |status: &PortStatus| {
             status.port == port && status.error.is_none() && Protocol::named(Some(&status.protocol)) == Some(protocol)
@@ -218,8 +273,19 @@ fn balancer_ips(service: &Service, port: i32, protocol: Protocol) -> impl Iterat
 
 /// Where a connection to a port of a service may be sent, for who goes there without its address.
 pub fn endpoints(port: &SpecPort, slices: &[Arc<EndpointSlice>]) -> Vec<Endpoint> {
-    let protocol = Protocol::named(port.protocol.as_deref());
-    protocol.map_or_else(Vec::new, |protocol| choose(&candidates(slices, port, protocol, ""), false).endpoints)
+    let Some(protocol) = Protocol::named(port.protocol.as_deref()) else { return Vec::new() };
+    let all = choose(&candidates(slices, port, protocol, &Here::default()), false, Distance::Cluster).endpoints;
+    // A pod with two addresses is one endpoint.
+    let (four, six): (Vec<_>, Vec<_>) = all.into_iter().partition(|endpoint| endpoint.ip.is_ipv4());
+    if four.is_empty() { six } else { four }
+}
+
+/// The least that this node and an endpoint have in common.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Distance {
+    Node,
+    Zone,
+    Cluster,
 }
 
 struct Candidate {
@@ -227,27 +293,27 @@ struct Candidate {
     ready: bool,
     serving: bool,
     terminating: bool,
-    here: bool,
+    distance: Distance,
 }
 
-fn candidates(slices: &[Arc<EndpointSlice>], port: &SpecPort, protocol: Protocol, node: &str) -> Vec<Candidate> {
+fn candidates(slices: &[Arc<EndpointSlice>], port: &SpecPort, protocol: Protocol, here: &Here) -> Vec<Candidate> {
     let wanted = port.name.as_deref().unwrap_or_default();
     let mut found = Vec::new();
-    for slice in slices.iter().filter(|slice| slice.address_type == "IPv4") {
+    for slice in slices.iter().filter(|slice| slice.address_type != "FQDN") {
         let ports = slice.ports.iter().flatten().filter(|offered| {
             offered.name.as_deref().unwrap_or_default() == wanted
                 && Protocol::named(offered.protocol.as_deref()) == Some(protocol)
         });
         for at in ports.filter_map(|offered| offered.port.and_then(number)) {
             for endpoint in slice.endpoints.iter().flatten() {
-                found.extend(candidate(endpoint, at, node));
+                found.extend(candidate(endpoint, at, here));
             }
         }
     }
     found
 }
 
-fn candidate(endpoint: &SliceEndpoint, port: u16, node: &str) -> Option<Candidate> {
+fn candidate(endpoint: &SliceEndpoint, port: u16, here: &Here) -> Option<Candidate> {
     // Every address of an endpoint leads to the same place; clients take the first (EndpointSlice v1).
     let ip = endpoint.addresses.first()?.parse().ok()?;
     let conditions = endpoint.conditions.clone().unwrap_or_default();
@@ -257,26 +323,25 @@ fn candidate(endpoint: &SliceEndpoint, port: u16, node: &str) -> Option<Candidat
         ready,
         serving: conditions.serving.unwrap_or(ready),
         terminating: conditions.terminating.unwrap_or(false),
-        here: endpoint.node_name.as_deref() == Some(node),
+        distance: match () {
+            () if endpoint.node_name.as_ref() == Some(&here.node) => Distance::Node,
+            () if here.zone.is_some() && endpoint.zone == here.zone => Distance::Zone,
+            () => Distance::Cluster,
+        },
     })
 }
 
-fn choose(candidates: &[Candidate], local: bool) -> Choice {
-    let pick = |keep: &dyn Fn(&Candidate) -> bool| -> Vec<Endpoint> {
-        let set: BTreeSet<Endpoint> =
-            candidates.iter().filter(|candidate| keep(candidate)).map(|candidate| candidate.at).collect();
-        set.into_iter().collect()
-    };
-    let usable = |here: bool| {
-        let ready = pick(&|candidate| candidate.ready && (!here || candidate.here));
-        if !ready.is_empty() {
-            return ready;
-        }
-        pick(&|candidate| candidate.serving && candidate.terminating && (!here || candidate.here))
-    };
-    let endpoints = usable(local);
-    let elsewhere = local && endpoints.is_empty() && !usable(false).is_empty();
-    Choice { endpoints, elsewhere }
+/// `local`: only this node's. `preferred`: ready ones within this distance come before those further away (`trafficDistribution`).
+fn choose(candidates: &[Candidate], local: bool, preferred: Distance) -> Choice {
+    let usable = || candidates.iter().filter(|one| one.ready || one.serving && one.terminating);
+    let rank = |one: &Candidate| if one.ready { (0, one.distance.max(preferred)) } else { (1, Distance::Cluster) };
+    let mut endpoints = BTreeSet::new();
+    for family in [Family::Ipv4, Family::Ipv6] {
+        let allowed = || usable().filter(|one| family.has(one.at.ip) && (!local || one.distance == Distance::Node));
+        let best = allowed().map(rank).min();
+        endpoints.extend(allowed().filter(|one| Some(rank(one)) == best).map(|one| one.at));
+    }
+    Choice { elsewhere: endpoints.is_empty() && usable().next().is_some(), endpoints: endpoints.into_iter().collect() }
 }
 
 fn number(port: i32) -> Option<u16> {
@@ -303,7 +368,12 @@ mod tests {
         let service = service(&format!(
             r#"{{"metadata":{{"name":"web","namespace":"d"}},"spec":{{"clusterIP":"10.43.0.9","ports":[{{"name":"http","port":80,"nodePort":30080}}]{spec}}}}}"#
         ));
-        let decided = ports(&service, &[slice(endpoints)], "n1", &Protected::default());
+        let decided = ports(
+            &service,
+            &[slice(endpoints)],
+            &Here { zone: Some("z".into()), ..Here::node("n1") },
+            &Protected::default(),
+        );
         decided.into_iter().next().map(|(_, port)| port)
     }
 
@@ -344,6 +414,21 @@ mod tests {
     }
 
     #[test]
+    fn near_endpoints_are_preferred_where_that_is_wished() {
+        const NEAR: &str = r#"{"addresses":["10.42.3.2"],"nodeName":"n3","zone":"z"}"#;
+        const SIX: &str = r#"{"addresses":["fd42::2"],"nodeName":"n2"}"#;
+        let check = |wish: &str, endpoints: &[&str], expect: &str| {
+            let got = one(&format!(r#","trafficDistribution":"{wish}""#), &endpoints.join(",")).unwrap();
+            assert_eq!(ips(&got.inside).join(" ").replace(":8080", ""), expect, "{wish}");
+        };
+        check("PreferSameNode", &[A, B, NEAR], "10.42.1.2");
+        check("PreferSameNode", &[UNREADY, B, NEAR], "10.42.3.2");
+        check("PreferSameZone", &[A, B, NEAR], "10.42.1.2 10.42.3.2");
+        check("PreferClose", &[UNREADY, B], "10.42.2.2");
+        check("PreferSameNode", &[A, SIX], "10.42.1.2 fd42::2");
+    }
+
+    #[test]
     fn what_is_nowhere_is_refused_and_what_is_elsewhere_is_dropped() {
         assert!(!one("", UNREADY).unwrap().inside.elsewhere);
         let kept = one(r#","externalTrafficPolicy":"Local""#, B).unwrap();
@@ -355,15 +440,15 @@ mod tests {
     fn no_service_takes_over_what_is_not_its_own() {
         let protected = Protected {
             ranges: vec!["10.42.0.0/16".parse().unwrap(), "10.43.0.0/16".parse().unwrap()],
-            addresses: [1, 2].map(|n| Ipv4Addr::new(192, 0, 2, n)).into(),
-            others: [Ipv4Addr::new(192, 0, 2, 2)].into(),
+            addresses: [1, 2].map(|n| IpAddr::from([192, 0, 2, n])).into(),
+            others: [IpAddr::from([192, 0, 2, 2])].into(),
         };
         let check = |ip: &str, named: bool, given: bool| {
             let service = |spec: &str, status: &str| {
                 let text = format!(
                     r#"{{"metadata":{{"name":"web","namespace":"d"}},"spec":{{"clusterIP":"10.43.0.9","ports":[{{"port":80}}]{spec}}}{status}}}"#
                 );
-                let port = ports(&self::service(&text), &[], "n1", &protected).remove(0).1;
+                let port = ports(&self::service(&text), &[], &Here::node("n1"), &protected).remove(0).1;
                 !port.external_ips.is_empty() || !port.balancer_ips.is_empty()
             };
             let by_spec = service(&format!(r#","externalIPs":["{ip}"]"#), "");
@@ -388,7 +473,7 @@ mod tests {
                 r#"{{"metadata":{{"name":"web","namespace":"d"}},"spec":{{"clusterIP":"10.43.0.9","ports":[{{"port":80}}],"loadBalancerSourceRanges":["198.51.100.0/24"]}},
                    "status":{{"loadBalancer":{{"ingress":[{{"ip":"192.0.2.1"{ports}}}]}}}}}}"#
             );
-            let port = self::ports(&service(&text), &[], "n1", &Protected::default()).remove(0).1;
+            let port = self::ports(&service(&text), &[], &Here::node("n1"), &Protected::default()).remove(0).1;
             assert_eq!((port.balancer_ips.len() == 1, port.allowed.map(|all| all.len())), (expect, Some(1)), "{ports}");
         };
         check("", true);
@@ -401,7 +486,8 @@ mod tests {
     #[test]
     fn who_is_named_may_come_to_a_load_balancer_and_nobody_else() {
         let check = |ranges: &str, expect: Option<&[&str]>| {
-            let port = one(&format!(r#","loadBalancerSourceRanges":{ranges}"#), A).unwrap();
+            let port =
+                one(&format!(r#","loadBalancerSourceRanges":{ranges}"#), A).unwrap().of_family(Family::Ipv4).unwrap();
             let allowed = port.allowed.map(|all| all.iter().map(ToString::to_string).collect::<Vec<_>>());
             assert_eq!(allowed, expect.map(|all| all.iter().map(ToString::to_string).collect()), "{ranges}");
         };
@@ -417,6 +503,6 @@ mod tests {
         assert_eq!(one(r#","type":"ExternalName","externalName":"x.example""#, A), None);
         let headless =
             service(r#"{"metadata":{"name":"web","namespace":"d"},"spec":{"clusterIP":"None","ports":[{"port":80}]}}"#);
-        assert!(ports(&headless, &[], "n1", &Protected::default()).is_empty());
+        assert!(ports(&headless, &[], &Here::node("n1"), &Protected::default()).is_empty());
     }
 }

@@ -101,12 +101,17 @@ impl Context {
         Places { own, kept: &self.config.volumes_dir, node: &self.config.node_name, volumes: &now.volumes }
     }
 
+    /// The addresses of a pod in the node's network, with a comma between.
+    pub fn host_ips(&self) -> Option<String> {
+        Some(self.config.host_ips.join(",")).filter(|all| !all.is_empty())
+    }
+
     /// What the node knows about a pod.
     pub fn situation(&self, pod_ip: Option<&str>) -> Situation {
         Situation {
             node_name: self.config.node_name.clone(),
             host_ips: self.config.host_ips.clone(),
-            pod_ips: pod_ip.map(str::to_owned).into_iter().collect(),
+            pod_ips: pod_ip.into_iter().flat_map(|all| all.split(',')).map(str::to_owned).collect(),
         }
     }
 

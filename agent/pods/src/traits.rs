@@ -1,6 +1,6 @@
 //! What the pods need from outside: a network, tokens, images.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use futures_util::future::BoxFuture;
@@ -31,13 +31,14 @@ pub struct HostPort {
 
 /// Wires pods. Both calls are idempotent: an agent that came back calls them again.
 pub trait PodNetwork: Send + Sync + 'static {
-    /// Gives the pod whose network namespace is at `netns` an address.
+    /// Gives the pod whose network namespace is at `netns` an address of each family. `bandwidth`: the most that it receives and sends, in bits a second.
     fn attach(
         &self,
         pod: PodIdentity,
         netns: PathBuf,
         ports: Vec<HostPort>,
-    ) -> BoxFuture<'static, Result<Ipv4Addr, String>>;
+        bandwidth: [Option<u64>; 2],
+    ) -> BoxFuture<'static, Result<Vec<IpAddr>, String>>;
     /// Takes everything back that `attach` gave.
     fn detach(&self, uid: String) -> BoxFuture<'static, Result<(), String>>;
 }

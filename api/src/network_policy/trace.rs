@@ -1,13 +1,13 @@
 //! Why a connection passes, or does not: which policy decides at the pod of either end.
 
 use crate::network_policy::{Labels, NetworkPolicy, Number, Peer, Port, Rule, matches};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 /// An end of a connection: a pod, or an address where none is.
 #[derive(Clone, Debug, Default)]
 pub struct End {
     /// None for a pod that has not got one yet.
-    pub ip: Option<Ipv4Addr>,
+    pub ip: Option<IpAddr>,
     pub pod: Option<Pod>,
 }
 
@@ -96,10 +96,14 @@ fn is_port(port: &Port, to: &End, target: &Target) -> bool {
         }
 }
 
-fn is_within(ip: Ipv4Addr, block: &str) -> bool {
+fn is_within(ip: IpAddr, block: &str) -> bool {
     let Some((base, prefix)) = block.split_once('/') else { return false };
-    let (Ok(base), Ok(prefix)) = (base.parse::<Ipv4Addr>(), prefix.parse::<u32>()) else { return false };
-    prefix <= 32 && (u64::from(ip.to_bits()) ^ u64::from(base.to_bits())) >> (32 - prefix) == 0
+    let (Ok(base), Ok(prefix)) = (base.parse::<IpAddr>(), prefix.parse::<u32>()) else { return false };
+    match (ip, base) {
+        (IpAddr::V4(ip), IpAddr::V4(base)) => (ip.to_bits() ^ base.to_bits()).leading_zeros() >= prefix,
+        (IpAddr::V6(ip), IpAddr::V6(base)) => (ip.to_bits() ^ base.to_bits()).leading_zeros() >= prefix,
+        _ => false,
+    }
 }
 
 #[cfg(test)]
@@ -110,7 +114,7 @@ mod tests {
     #[test]
     fn the_policy_that_decides_is_named() {
         let pod = |app: &str, last: u8| End {
-            ip: Some(Ipv4Addr::new(10, 42, 0, last)),
+            ip: Some(IpAddr::from([10, 42, 0, last])),
             pod: Some(Pod {
                 namespace: "d".into(),
                 labels: Labels::from([("app".to_owned(), app.to_owned())]),
@@ -118,7 +122,7 @@ mod tests {
                 ..Pod::default()
             }),
         };
-        let outside = End { ip: Some(Ipv4Addr::new(192, 0, 2, 1)), pod: None };
+        let outside = End { ip: Some(IpAddr::from([192, 0, 2, 1])), pod: None };
         let check = |specs: &[Value], from: &End, port: u16, expect: Verdict| {
             let policies: Vec<_> = specs.iter().map(|spec| NetworkPolicy::new("d", spec)).collect();
             let named = ["p0", "p1"].into_iter().zip(&policies);

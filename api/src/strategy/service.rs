@@ -1,7 +1,6 @@
 //! What the server keeps and drops on Services: values it allocated, and fields that only some types have.
 //!
-//! The cluster has one address family, so families follow by rule. Allocation itself (addresses, ports) is the
-//! server's: it fills `clusterIP` and `nodePort` where they are still empty after this.
+//! Families, addresses and ports depend on the cluster, and are the server's: it fills them where they are still empty after this.
 
 use super::{set_member, set_or_remove};
 use crate::meta;
@@ -11,14 +10,12 @@ use std::collections::{HashMap, HashSet};
 pub(crate) fn create(obj: &mut Value) {
     set_or_remove(obj, "status", None);
     pair_cluster_ips(obj, None);
-    set_families(obj);
 }
 
 pub(crate) fn update(new: &mut Value, old: &Value) {
     keep_allocated(new, old);
     drop_what_the_type_lacks(new, old);
     pair_cluster_ips(new, Some(old));
-    set_families(new);
 }
 
 fn kind(obj: &Value) -> &str {
@@ -136,34 +133,5 @@ fn pair_cluster_ips(new: &mut Value, old: Option<&Value>) {
         // Only the one was changed: the list follows.
         let list = if single.is_empty() { None } else { Some(json!([single])) };
         set_member(new, "spec", "clusterIPs", list);
-    }
-}
-
-/// One address family: everything but an ExternalName has it. A headless service without a selector may point
-/// anywhere, so it asks for both.
-fn set_families(obj: &mut Value) {
-    if !has_cluster_ip(obj) {
-        return;
-    }
-    let headless = spec_text(obj, "clusterIP") == "None";
-    let selects = meta::map_at(obj, &["spec", "selector"]).is_some_and(|s| !s.is_empty());
-    let given = !meta::list_at(obj, &["spec", "ipFamilies"]).is_empty();
-    if headless && !selects && !given && spec_text(obj, "ipFamilyPolicy").is_empty() {
-        set_member(obj, "spec", "ipFamilyPolicy", Some("RequireDualStack".into()));
-        set_member(obj, "spec", "ipFamilies", Some(json!(["IPv4", "IPv6"])));
-        return;
-    }
-    if spec_text(obj, "ipFamilyPolicy").is_empty() {
-        let count =
-            meta::list_at(obj, &["spec", "ipFamilies"]).len().max(meta::list_at(obj, &["spec", "clusterIPs"]).len());
-        if count < 2 {
-            set_member(obj, "spec", "ipFamilyPolicy", Some("SingleStack".into()));
-        }
-    }
-    if !given {
-        let ip = spec_text(obj, "clusterIP");
-        let family = if ip.contains(':') { "IPv6" } else { "IPv4" };
-        let both = headless && !selects && spec_text(obj, "ipFamilyPolicy") != "SingleStack";
-        set_member(obj, "spec", "ipFamilies", Some(if both { json!(["IPv4", "IPv6"]) } else { json!([family]) }));
     }
 }

@@ -298,27 +298,6 @@ fn cluster_ip(errs: &mut Errors, path: &Path, index: usize, ip: &str, family: Op
     }
 }
 
-/// The cluster has one address family. A headless service without a selector may name any.
-pub(crate) fn families(errs: &mut Errors, obj: &Value) {
-    let null = Value::Null;
-    let spec = obj.get("spec").unwrap_or(&null);
-    let free = text(spec, "clusterIP") == "None" && meta::map_at(spec, &["selector"]).is_none_or(|s| s.is_empty());
-    if free || text(spec, "type") == "ExternalName" {
-        return;
-    }
-    let path = Path::new("spec");
-    if text(spec, "ipFamilyPolicy") == "RequireDualStack" {
-        let detail = "this cluster is not configured for dual-stack services";
-        errs.push(FieldError::invalid(path.child("ipFamilyPolicy"), "RequireDualStack", detail));
-    }
-    for (i, family) in list(spec, "ipFamilies").iter().enumerate() {
-        if family != "IPv4" {
-            let at = path.child("ipFamilies").index(i);
-            errs.push(FieldError::invalid(at, family.clone(), "not configured on this cluster"));
-        }
-    }
-}
-
 pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     let null = Value::Null;
     let (now, was) = (new.get("spec").unwrap_or(&null), old.get("spec").unwrap_or(&null));

@@ -17,7 +17,7 @@ use skiff_api::validate::FieldError;
 use skiff_api::{Kind, meta, strategy};
 use skiff_store::{Compare, KeyValue, Op, Txn};
 use std::collections::HashSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 /// Where IPAddresses are.
 const ADDRESSES: &str = "/registry/networking.k8s.io/ipaddresses/";
@@ -43,7 +43,7 @@ pub const MANAGER: &str = "ipallocator.k8s.io";
 pub fn address_of(ip: &str, service: &Value) -> Value {
     let parent = json!({"resource": "services", "namespace": meta::namespace(service), "name": meta::name(service)});
     json!({
-        "metadata": {"name": ip, "labels": {"ipaddress.kubernetes.io/ip-family": "IPv4", MANAGED_BY: MANAGER}},
+        "metadata": {"name": ip, "labels": {"ipaddress.kubernetes.io/ip-family": if ip.contains(':') { "IPv6" } else { "IPv4" }, MANAGED_BY: MANAGER}},
         "spec": {"parentRef": parent},
     })
 }
@@ -76,8 +76,9 @@ fn held(service: &Value) -> Vec<String> {
     let mut keys: Vec<String> = meta::list_at(service, &["spec", "clusterIPs"])
         .iter()
         .filter_map(Value::as_str)
-        .filter(|ip| ip.parse::<Ipv4Addr>().is_ok())
-        .flat_map(address_keys)
+        // An IPv6 address has many spellings, and one key.
+        .filter_map(|ip| ip.parse::<IpAddr>().ok())
+        .flat_map(|ip| address_keys(&ip.to_string()))
         .collect();
     let ports = meta::list_at(service, &["spec", "ports"]).iter().filter_map(|p| meta::i64_at(p, &["nodePort"]));
     let health = meta::i64_at(service, &["spec", "healthCheckNodePort"]);
@@ -129,11 +130,10 @@ pub async fn claim(state: &State, kind: &Kind, new: &mut Value, old: Option<&Val
     let name = meta::name(new).to_string();
     let refuse = |error: FieldError| Status::invalid("", "Service", &name, &[error]);
     let service_type = meta::str_at(new, &["spec", "type"]).to_string();
-    set_families(new, &service_type);
-    let ranges = state.service_ranges.known(state.config.service_cidr);
+    let ranges = state.service_ranges.known(&state.config.service_cidrs());
     outside_of_ranges(&ranges, new, old).map_or(Ok(()), |error| Err(refuse(error)))?;
     if service_type != "ExternalName" {
-        assign_address(state, new, old, &before).await?.map_or(Ok(()), |error| Err(refuse(error)))?;
+        assign_addresses(state, new, &before).await?.map_or(Ok(()), |error| Err(refuse(error)))?;
     }
     let wants_ports = service_type == "NodePort"
         || service_type == "LoadBalancer"
@@ -153,27 +153,6 @@ pub async fn claim(state: &State, kind: &Kind, new: &mut Value, old: Option<&Val
         .collect();
     let release = before.into_iter().filter(|k| !after.contains(k)).collect();
     Ok(Claims { take, release })
-}
-
-/// The address families of a Service in a cluster that has IPv4 only.
-fn set_families(service: &mut Value, service_type: &str) {
-    if service_type == "ExternalName" {
-        return;
-    }
-    let headless = meta::str_at(service, &["spec", "clusterIP"]) == "None";
-    let selectorless = meta::map_at(service, &["spec", "selector"]).is_none_or(|s| s.is_empty());
-    let spec = &mut service["spec"];
-    let policy = match headless && selectorless && spec.get("ipFamilies").is_none() {
-        true => "RequireDualStack",
-        false => "SingleStack",
-    };
-    if spec.get("ipFamilyPolicy").is_none_or(Value::is_null) {
-        spec["ipFamilyPolicy"] = json!(policy);
-    }
-    if spec.get("ipFamilies").is_none_or(|f| f.as_array().is_none_or(Vec::is_empty)) {
-        let both = spec["ipFamilyPolicy"] == "RequireDualStack" && headless && selectorless;
-        spec["ipFamilies"] = if both { json!(["IPv4", "IPv6"]) } else { json!(["IPv4"]) };
-    }
 }
 
 /// The refusal of a wish, where the Service had one that cannot be met.
@@ -204,59 +183,69 @@ async fn is_taken(state: &State, ip: &str, fresh: Fresh) -> Result<bool, Status>
     Ok(false)
 }
 
-async fn assign_address(
-    state: &State,
-    new: &mut Value,
-    old: Option<&Value>,
-    before: &[String],
-) -> Result<Refusal, Status> {
-    let mut wanted = meta::str_at(new, &["spec", "clusterIP"]).to_string();
-    if wanted.is_empty()
-        && let Some(old) = old
-        && meta::str_at(old, &["spec", "type"]) != "ExternalName"
-    {
-        wanted = meta::str_at(old, &["spec", "clusterIP"]).to_string();
+/// An address for each of the Service's families, unless it is headless.
+async fn assign_addresses(state: &State, new: &mut Value, before: &[String]) -> Result<Refusal, Status> {
+    let mut ips = meta::list_at(new, &["spec", "clusterIPs"]).to_vec();
+    if meta::str_at(new, &["spec", "clusterIP"]) == "None" {
+        return Ok(None);
+    }
+    for (index, family) in meta::list_at(new, &["spec", "ipFamilies"]).iter().enumerate() {
+        let Some(wanted) = ips.get(index).and_then(Value::as_str) else {
+            ips.push(any_address(state, family).await?.to_string().into());
+            continue;
+        };
+        if let Some(why) = against(state, wanted, before).await? {
+            return Ok(Some(FieldError::invalid(
+                "spec.clusterIPs",
+                json!(ips),
+                format!("failed to allocate IP {wanted}: {why}"),
+            )));
+        }
+    }
+    new["spec"]["clusterIP"] = json!(ips.first());
+    new["spec"]["clusterIPs"] = ips.into();
+    Ok(None)
+}
+
+async fn any_address(state: &State, family: &Value) -> Result<IpAddr, Status> {
+    let own = state.config.service_cidrs();
+    let of_family = |all: Vec<Cidr>| all.into_iter().filter(|range| family == range.family()).collect::<Vec<_>>();
+    if let Some(free) = free_address(state, &of_family(state.service_ranges.now(&own))).await? {
+        return Ok(free);
     }
     // A range may have been added a moment ago: nobody is refused before that is known.
-    let fresh = async || state.service_ranges.fresh(state.config.service_cidr, &state.store).await;
-    let mut ranges = state.service_ranges.now(state.config.service_cidr);
-    if wanted.is_empty() {
-        let mut free = free_address(state, &ranges).await?;
-        if free.is_none() {
-            ranges = fresh().await?;
-            free = free_address(state, &ranges).await?;
-        }
-        let Some(free) = free else {
-            let all: Vec<String> = ranges.iter().map(ToString::to_string).collect();
-            let why = format!("failed to allocate a serviceIP: range {} is full", all.join(", "));
-            return Err(Status::internal_error(why));
-        };
-        wanted = free.to_string();
-    } else if wanted != "None" && !before.contains(&address_key(&wanted)) {
-        let fail = |why: &str| {
-            let detail = format!("failed to allocate IP {wanted}: {why}");
-            Ok(Some(FieldError::invalid("spec.clusterIPs", json!([wanted]), detail)))
-        };
-        let offset = |range: &&Cidr| wanted.parse().ok().and_then(|ip| range.offset(ip));
-        if !ranges.iter().any(|range| offset(&range).is_some()) {
-            ranges = fresh().await?;
-        }
-        let Some(range) = ranges.iter().find(|range| offset(range).is_some()) else {
-            return fail("the provided network does not match the current range");
-        };
-        let is_inner = |range: &Cidr| offset(&range).is_some_and(|o| o != 0 && o != range.size() - 1);
-        if !ranges.iter().any(is_inner) {
-            return fail(&format!(
-                "the provided IP ({wanted}) is not in the valid range. The range of valid IPs is {range}"
-            ));
-        }
-        if is_taken(state, &wanted, Fresh::Linearizable).await? {
-            return fail("provided IP is already allocated");
-        }
+    let ranges = of_family(state.service_ranges.fresh(&own, &state.store).await?);
+    free_address(state, &ranges).await?.ok_or_else(|| {
+        let all: Vec<String> = ranges.iter().map(ToString::to_string).collect();
+        Status::internal_error(format!("failed to allocate a serviceIP: range {} is full", all.join(", ")))
+    })
+}
+
+/// Why a Service cannot have the address that it names.
+async fn against(state: &State, wanted: &str, before: &[String]) -> Result<Option<String>, Status> {
+    let elsewhere = Ok(Some("the provided network does not match the current range".to_owned()));
+    let Ok(ip) = wanted.parse::<IpAddr>() else { return elsewhere };
+    if before.contains(&address_key(&ip.to_string())) {
+        return Ok(None);
     }
-    new["spec"]["clusterIP"] = json!(wanted);
-    new["spec"]["clusterIPs"] = json!([wanted]);
-    Ok(None)
+    let own = state.config.service_cidrs();
+    let mut ranges = state.service_ranges.now(&own);
+    if !ranges.iter().any(|range| range.offset(ip).is_some()) {
+        ranges = state.service_ranges.fresh(&own, &state.store).await?;
+    }
+    let Some(range) = ranges.iter().find(|range| range.offset(ip).is_some()) else { return elsewhere };
+    // IPv6 has no broadcast address.
+    let is_inner = |range: &Cidr| {
+        range.offset(ip).is_some_and(|at| at != 0 && (ip.is_ipv6() || at != u128::from(range.size() - 1)))
+    };
+    if !ranges.iter().any(is_inner) {
+        return Ok(Some(format!(
+            "the provided IP ({wanted}) is not in the valid range. The range of valid IPs is {range}"
+        )));
+    }
+    Ok(is_taken(state, &ip.to_string(), Fresh::Linearizable)
+        .await?
+        .then(|| "provided IP is already allocated".to_owned()))
 }
 
 /// The lowest addresses are drawn last: they are where people put fixed ones (as upstream splits the range).
@@ -285,7 +274,7 @@ fn draw_range(ranges: &[Cidr], outside: &crate::outside::Outside) -> Option<Cidr
     found.or(ranges.last()).copied()
 }
 
-async fn free_address(state: &State, ranges: &[Cidr]) -> Result<Option<Ipv4Addr>, Status> {
+async fn free_address(state: &State, ranges: &[Cidr]) -> Result<Option<IpAddr>, Status> {
     for _ in 0..DRAWS_MAX {
         let Some(cidr) = draw_range(ranges, &state.config.outside) else { return Ok(None) };
         let (low, last) = drawn_band(cidr);
@@ -296,7 +285,7 @@ async fn free_address(state: &State, ranges: &[Cidr]) -> Result<Option<Ipv4Addr>
     }
     let (addresses, earlier) = (state.scan(ADDRESSES).await?.kvs, earlier(state).await?);
     let taken: HashSet<&[u8]> = addresses.iter().chain(&earlier).map(|kv| &kv.key[..]).collect();
-    let is_taken = |ip: &Ipv4Addr| address_keys(&ip.to_string()).iter().any(|key| taken.contains(key.as_bytes()));
+    let is_taken = |ip: &IpAddr| address_keys(&ip.to_string()).iter().any(|key| taken.contains(key.as_bytes()));
     let all = ranges.iter().flat_map(|cidr| {
         let (low, last) = drawn_band(*cidr);
         (low..=last).chain(1..low).map(|offset| cidr.nth(offset))

@@ -11,7 +11,7 @@ use crate::outside::Outside;
 use futures_util::future::BoxFuture;
 use skiff_api::status::Status;
 use skiff_api::usage::Usage;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -30,6 +30,8 @@ pub struct Config {
     pub audit: Option<AuditOptions>,
     /// Where cluster IPs come from; the first address is the `kubernetes` Service's.
     pub service_cidr: Cidr,
+    /// The same of the other family, in a cluster that has both.
+    pub second_service_cidr: Option<Cidr>,
     /// Ports for NodePort Services, both ends included.
     pub node_port_range: (u16, u16),
     /// Whether requests without credentials are let in as `system:anonymous` (who may only see health and version).
@@ -45,7 +47,7 @@ pub struct Config {
     /// Where this server's API is: what the `kubernetes` Service leads to while the store's members tell no address of theirs.
     pub endpoints: Vec<std::net::SocketAddr>,
     /// Where each node answers DNS: an address of the Services' range, shown as the Service `kube-system/kube-dns`. None: nobody does.
-    pub cluster_dns: Option<Ipv4Addr>,
+    pub cluster_dns: Option<IpAddr>,
     /// Whether controllers run elsewhere in this process: without them, nothing makes the default accounts.
     pub controllers: bool,
     /// Whom the listener trusts, as it stands: it is told of the front proxies' authority, and extension servers are told of it. None: front proxies are not known
@@ -117,6 +119,11 @@ impl std::fmt::Debug for OwnPaths {
 }
 
 impl Config {
+    /// The server's own ranges for Services; one that asks for no family gets that of the first.
+    pub fn service_cidrs(&self) -> Vec<Cidr> {
+        std::iter::once(self.service_cidr).chain(self.second_service_cidr).collect()
+    }
+
     /// Defaults for `tokens`: ranges of the design, anonymous on, no token file.
     pub fn new(tokens: Arc<TokenSigner>) -> Self {
         Config {
@@ -125,7 +132,7 @@ impl Config {
             authorizers: AuthorizerOptions::default(),
             admission: AdmissionOptions::default(),
             audit: None,
-            service_cidr: Cidr { base: Ipv4Addr::new(10, 43, 0, 0), bits: 16 },
+            service_cidr: Cidr { base: IpAddr::from([10, 43, 0, 0]), bits: 16 },
             node_port_range: (30000, 32767),
             anonymous: true,
             tokens,
@@ -134,6 +141,7 @@ impl Config {
             advertise: String::new(),
             endpoints: Vec::new(),
             cluster_dns: None,
+            second_service_cidr: None,
             controllers: true,
             trust: None,
             certificates: None,
@@ -147,28 +155,54 @@ impl Config {
     }
 }
 
-/// An IPv4 range such as `10.43.0.0/16`.
+/// A range such as `10.43.0.0/16` or `fd00:43::/112`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cidr {
-    pub base: Ipv4Addr,
-    /// Length of the prefix, 8 to 30.
+    pub base: IpAddr,
+    /// Length of the prefix, 8 to 30 (to 126 for IPv6).
     pub bits: u8,
 }
 
 impl Cidr {
-    /// How many addresses the range has.
+    /// How many addresses the range has; of a vast one, how many are drawn from.
     pub fn size(&self) -> u32 {
-        1u32 << (32 - u32::from(self.bits))
+        1 << self.host_bits().min(31)
     }
 
     /// The address `offset` above the base.
-    pub fn nth(&self, offset: u32) -> Ipv4Addr {
-        Ipv4Addr::from(u32::from(self.base) + offset)
+    pub fn nth(&self, offset: u32) -> IpAddr {
+        match self.base {
+            IpAddr::V4(base) => IpAddr::V4(base.to_bits().saturating_add(offset).into()),
+            IpAddr::V6(base) => IpAddr::V6(base.to_bits().saturating_add(offset.into()).into()),
+        }
     }
 
     /// How far an address is above the base, when it is inside.
-    pub fn offset(&self, ip: Ipv4Addr) -> Option<u32> {
-        u32::from(ip).checked_sub(u32::from(self.base)).filter(|o| *o < self.size())
+    pub fn offset(&self, ip: IpAddr) -> Option<u128> {
+        number(ip)
+            .checked_sub(number(self.base))
+            .filter(|above| above >> self.host_bits() == 0 && family(ip) == self.family())
+    }
+
+    /// `IPv4` or `IPv6`.
+    pub fn family(&self) -> &'static str {
+        family(self.base)
+    }
+
+    fn host_bits(&self) -> u8 {
+        (if self.base.is_ipv4() { 32_u8 } else { 128 }).saturating_sub(self.bits)
+    }
+}
+
+/// `IPv4` or `IPv6`, as the API calls them.
+pub(crate) fn family(ip: IpAddr) -> &'static str {
+    if ip.is_ipv4() { "IPv4" } else { "IPv6" }
+}
+
+fn number(ip: IpAddr) -> u128 {
+    match ip {
+        IpAddr::V4(ip) => ip.to_bits().into(),
+        IpAddr::V6(ip) => ip.to_bits(),
     }
 }
 
@@ -182,18 +216,18 @@ impl std::str::FromStr for Cidr {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let bad = |why: &str| format!("{text:?} is not an IPv4 range such as 10.43.0.0/16: {why}");
+        let bad = |why: &str| format!("{text:?} is not a range such as 10.43.0.0/16: {why}");
         let (base, bits) = text.split_once('/').ok_or_else(|| bad("there is no /"))?;
-        let base: Ipv4Addr = base.parse().map_err(|_| bad("the address cannot be read"))?;
+        let base: IpAddr = base.parse().map_err(|_| bad("the address cannot be read"))?;
         let bits: u8 = bits.parse().map_err(|_| bad("the length of the prefix cannot be read"))?;
-        if !(8..=30).contains(&bits) {
-            return Err(bad("the prefix must have 8 to 30 bits"));
+        let range = Cidr { base, bits };
+        if bits < 8 || range.host_bits() < 2 {
+            return Err(bad("the prefix must have 8 to 30 bits (to 126 for IPv6)"));
         }
-        let mask = u32::MAX << (32 - u32::from(bits));
-        if u32::from(base) & !mask != 0 {
+        if number(base).trailing_zeros() < range.host_bits().into() {
             return Err(bad("the address has bits below the prefix"));
         }
-        Ok(Cidr { base, bits })
+        Ok(range)
     }
 }
 
@@ -207,7 +241,11 @@ mod tests {
         assert_eq!((cidr.size(), cidr.nth(10).to_string()), (65536, "10.43.0.10".into()));
         assert_eq!(cidr.offset("10.43.1.0".parse().unwrap()), Some(256));
         assert_eq!(cidr.offset("10.44.0.0".parse().unwrap()), None);
-        for bad in ["10.43.0.0", "x/16", "10.43.0.1/16", "10.0.0.0/31"] {
+        let vast: Cidr = "fd43::/64".parse().unwrap();
+        assert_eq!((vast.size(), vast.nth(10).to_string()), (1 << 31, "fd43::a".into()));
+        assert_eq!(["fd43::1:0:0", "fd43:0:0:1::"].map(|ip| vast.offset(ip.parse().unwrap())), [Some(1 << 32), None]);
+        assert_eq!(cidr.offset("::a2b:1".parse().unwrap()), None);
+        for bad in ["fd43::/127", "fd43::/200", "10.43.0.0", "x/16", "10.43.0.1/16", "10.0.0.0/31"] {
             assert!(bad.parse::<Cidr>().is_err(), "{bad}");
         }
     }

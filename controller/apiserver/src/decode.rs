@@ -40,8 +40,7 @@ use skiff_api::{Kind, meta};
 pub use text::{Document, json, yaml, yaml_problem};
 
 /// The media types that a body of an object may have.
-pub const READABLE: &[&str] =
-    &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf", "application/cbor"];
+pub const READABLE: &[&str] = &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
 
 /// What the client wants to hear of fields that it got wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

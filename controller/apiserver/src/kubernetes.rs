@@ -12,7 +12,7 @@ use skiff_api::kinds;
 use skiff_api::meta;
 use skiff_api::status::Status;
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub async fn ensure_services(state: &State, client: &Client) -> Result<(), Statu
     }
 }
 
-async fn ensure_dns(client: &Client, address: Ipv4Addr) -> Result<(), Status> {
+async fn ensure_dns(client: &Client, address: IpAddr) -> Result<(), Status> {
     let Some(services) = kinds::by_resource("", "v1", "services") else { return Ok(()) };
     if client.find(&services, "kube-system", "kube-dns").await?.is_some() {
         return Ok(());
@@ -183,7 +183,7 @@ fn slices_of(servers: &[SocketAddr]) -> Vec<Value> {
         json!({
             "kind": "EndpointSlice", "apiVersion": "discovery.k8s.io/v1",
             "metadata": {"name": name, "namespace": "default", "labels": {"kubernetes.io/service-name": "kubernetes"}},
-            "addressType": "IPv4",
+            "addressType": if ips.iter().any(|ip| ip.contains(':')) { "IPv6" } else { "IPv4" },
             "endpoints": ips.iter().map(endpoint).collect::<Vec<_>>(),
             "ports": port_named(port),
         })

@@ -44,6 +44,7 @@ mod decode;
 mod dispatch;
 mod endpoints;
 mod fairness;
+mod families;
 pub mod feed;
 mod gate;
 mod http;

@@ -64,13 +64,14 @@ pub async fn run(
     tokio::select! { result = down => result, result = up => result }
 }
 
-/// The leader gives every node a subnet; this waits until it has, and says at which revision it was seen.
+/// The leader gives every node a subnet of each family (here with a comma between); this waits until it has, and says at which revision it was seen.
 async fn subnet(view: &SharedView, node: &str) -> Result<(String, u64), Status> {
     let mut revision = view.revision.clone();
     let key = Key::new("", node);
     let given = || {
         let view = view.read();
-        let cidr = view.nodes.get(&key).and_then(|n| n.spec.as_ref()?.pod_cidr.clone());
+        let spec = view.nodes.get(&key)?.spec.as_ref()?;
+        let cidr = spec.pod_cidrs.as_ref().map(|all| all.join(",")).or(spec.pod_cidr.clone());
         cidr.map(|cidr| (cidr, view.revision))
     };
     let wait = async {

@@ -73,7 +73,8 @@ async fn lead(ca: &str, liveness: Liveness) -> Leading {
         ca: ca.into(),
         eviction_grace_ms: 60_000,
         event_ttl_seconds: 3600,
-        cluster_cidr: ([10, 42, 0, 0].into(), 16),
+        balancer_pool: Vec::new(),
+        pod_ranges: vec![skiff_reconcile::PodRange::of([10, 42, 0, 0], 16)],
     };
     let (_judged, liveness) = watch::channel(Arc::new(liveness));
     Leading {

@@ -130,10 +130,28 @@ pub struct Settings {
     pub ca: String,
     /// How long a lost node keeps its pods before they are replaced, milliseconds.
     pub eviction_grace_ms: i64,
-    /// Where pods' addresses come from, a /24 for each node: base and length of the prefix (at most 24).
-    pub cluster_cidr: (std::net::Ipv4Addr, u8),
+    /// Where pods' addresses come from: one for each family.
+    pub pod_ranges: Vec<PodRange>,
+    /// The addresses that load balancers may have for themselves, in order.
+    pub balancer_pool: Vec<std::net::IpAddr>,
     /// How long events are kept, seconds.
     pub event_ttl_seconds: i64,
+}
+
+/// The pods' addresses of one family.
+#[derive(Clone, Copy, Debug)]
+pub struct PodRange {
+    pub base: std::net::IpAddr,
+    pub prefix: u8,
+    /// The prefix of each node's part.
+    pub node_prefix: u8,
+}
+
+impl PodRange {
+    /// Of IPv4, with a /24 for each node.
+    pub fn of(base: [u8; 4], prefix: u8) -> PodRange {
+        PodRange { base: base.into(), prefix, node_prefix: 24 }
+    }
 }
 
 /// Whether a node has been heard of, as the leader counts it.

@@ -190,7 +190,8 @@ mod tests {
             ca: String::new(),
             eviction_grace_ms: 0,
             event_ttl_seconds: 0,
-            cluster_cidr: ([10, 42, 0, 0].into(), 16),
+            balancer_pool: Vec::new(),
+            pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 16)],
         });
         static OTHERS: LazyLock<(Liveness, Usage)> = LazyLock::new(Default::default);
         let (liveness, usage) = &*OTHERS;

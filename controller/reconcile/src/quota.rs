@@ -186,7 +186,8 @@ mod tests {
             ca: String::new(),
             eviction_grace_ms: 0,
             event_ttl_seconds: 0,
-            cluster_cidr: (std::net::Ipv4Addr::LOCALHOST, 25),
+            balancer_pool: Vec::new(),
+            pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 25)],
         };
         let context = Context {
             view: &view,

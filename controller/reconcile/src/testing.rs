@@ -81,7 +81,8 @@ impl World {
             ca: "authority".into(),
             eviction_grace_ms: 1500,
             event_ttl_seconds: 3600,
-            cluster_cidr: ([10, 42, 0, 0].into(), 16),
+            balancer_pool: Vec::new(),
+            pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 16)],
         };
         let mut world = World {
             view: View::default(),

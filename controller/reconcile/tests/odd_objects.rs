@@ -14,7 +14,8 @@ fn every_controller_plans_for_odd_objects() {
         ca: "authority".into(),
         eviction_grace_ms: 1500,
         event_ttl_seconds: 3600,
-        cluster_cidr: ([10, 42, 0, 0].into(), 16),
+        balancer_pool: Vec::new(),
+        pod_ranges: vec![skiff_reconcile::PodRange::of([10, 42, 0, 0], 16)],
     };
     let now = Timestamp::from_second(1_800_000_000).unwrap();
     let mut planned = 0;

@@ -39,6 +39,8 @@ pub struct Pod {
     pub phase: Arc<str>,
     /// Never empty.
     pub ip: Option<Box<str>>,
+    /// Of the other family.
+    pub second_ip: Option<Box<str>>,
     /// Of its containers, the one that was restarted most often.
     pub restarts: i32,
     /// Of all its containers together.
@@ -90,6 +92,8 @@ struct Status {
     phase: String,
     #[serde(rename = "podIP")]
     pod_ip: String,
+    #[serde(rename = "podIPs")]
+    pod_ips: Vec<k8s_openapi::api::core::v1::PodIP>,
     #[serde(deserialize_with = "time")]
     start_time: Option<Timestamp>,
     conditions: Vec<ConditionJson>,
@@ -212,6 +216,7 @@ impl Row for Pod {
             hostname: some(spec.hostname.take()).map(String::into_boxed_str),
             spec: shared.specs.share(spec),
             ip: some(Some(std::mem::take(&mut status.pod_ip))).map(String::into_boxed_str),
+            second_ip: some(status.pod_ips.get(1).map(|second| second.ip.clone())).map(String::into_boxed_str),
             restarts: status.container_statuses.iter().map(|one| one.restart_count).max().unwrap_or(0),
             all_restarts: status.containers().map(|one| one.restart_count).fold(0, i32::saturating_add),
             failures_before: FAILURES.iter().find_map(|name| rest.annotations.get(*name)?.parse().ok()).unwrap_or(0),
@@ -227,6 +232,16 @@ impl Row for Pod {
 }
 
 impl Pod {
+    /// Its addresses, at most one of each family.
+    pub fn ips(&self) -> impl Iterator<Item = &str> + Clone {
+        self.ip.as_deref().into_iter().chain(self.second_ip.as_deref())
+    }
+
+    /// Its address of `IPv4` or of `IPv6`.
+    pub fn ip_of(&self, family: &str) -> Option<&str> {
+        self.ips().find(|ip| ip.contains(':') == (family == "IPv6"))
+    }
+
     pub fn is_ready(&self) -> bool {
         self.ready.as_ref().is_some_and(|ready| ready.holds)
     }

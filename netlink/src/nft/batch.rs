@@ -2,6 +2,7 @@
 
 use crate::nft::data::{DATA_VALUE, Data, write_data};
 use crate::nft::expr::Expr;
+use crate::nft::family::Family;
 use crate::socket::Socket;
 use crate::wire::{self, Message};
 use crate::{Error, Result};
@@ -26,19 +27,13 @@ const SET_ANONYMOUS: u32 = 1;
 const SET_CONSTANT: u32 = 2;
 const SET_INTERVAL: u32 = 4;
 const SET_MAP: u32 = 8;
+const SET_TIMEOUT: u32 = 16;
+const SET_EVAL: u32 = 32;
 const SET_DATA_VERDICT: u32 = 0xffff_ff00;
 /// The element is the first after a range.
 const ELEMENT_RANGE_END: u32 = 1;
 /// Elements in one message: a list is one attribute, and an attribute ends at 64 KiB.
 const ELEMENTS_PER_MESSAGE: usize = 200;
-
-/// The protocol family of a table.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Family {
-    Ipv4 = 2,
-    /// Packets at a device, whatever they carry.
-    Netdev = 5,
-}
 
 /// What a base chain is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,6 +86,10 @@ pub struct Batch {
 impl Batch {
     pub fn new(family: Family, table: &str) -> Batch {
         Batch { family, table: table.to_owned(), messages: Vec::new(), sets: 0 }
+    }
+
+    pub fn family(&self) -> Family {
+        self.family
     }
 
     pub fn is_empty(&self) -> bool {
@@ -162,11 +161,11 @@ impl Batch {
 
     /// Appends a rule.
     pub fn add_rule(&mut self, chain: &str, expressions: &[Expr]) {
-        let table = self.table.clone();
+        let (table, family) = (self.table.clone(), self.family);
         self.push(NEWRULE, libc::NLM_F_CREATE | libc::NLM_F_APPEND, |message| {
             message.text(1, &table).text(2, chain).nest(4, |list| {
                 for expression in expressions {
-                    list.nest(LIST_ELEM, |element| expression.write(element));
+                    list.nest(LIST_ELEM, |element| expression.write(element, family));
                 }
             });
         });
@@ -174,6 +173,12 @@ impl Batch {
 
     pub fn add_map(&mut self, map: &Map) {
         self.new_set(map, 0);
+    }
+
+    /// Makes a set of addresses that rules fill ([`Expr::Remember`]), with 65,535 at most.
+    pub fn add_memory(&mut self, name: &str) {
+        let (key_type, key_length) = self.family.address();
+        self.new_set(&Map { name: name.to_owned(), key_type, key_length, data: None }, SET_TIMEOUT | SET_EVAL);
     }
 
     /// Makes a constant map without a name of its own, for one rule; [`Expr::LookupAnonymous`] refers to it by the number given back.

@@ -1,10 +1,11 @@
 //! The expressions a rule is made of. They talk to one another through registers of four bytes each, numbered from [`REG_1`]
 //! (`NFT_REG32_00` in the kernel's header); a longer value lies in consecutive ones.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use crate::Cidr;
+use crate::cidr::{Cidr, octets};
 use crate::nft::data::{Data, Verdict, write_data};
+use crate::nft::family::Family;
 use crate::wire::Message;
 
 /// The first register.
@@ -46,8 +47,8 @@ pub enum Expr {
     /// Keeps the bits of a mask in place, then flips those of another.
     Bits {
         register: u32,
-        mask: [u8; 4],
-        flip: [u8; 4],
+        mask: Vec<u8>,
+        flip: Vec<u8>,
     },
     /// A constant into a register.
     Put(u32, Vec<u8>),
@@ -60,6 +61,12 @@ pub enum Expr {
     InAnonymous {
         set: u32,
         from: u32,
+    },
+    /// Puts the key in a register into a set, or keeps it there, for so long from now. Ends the rule when the set is full.
+    Remember {
+        set: String,
+        from: u32,
+        seconds: u32,
     },
     /// Goes where the map says; ends the rule when it has no such key.
     Verdicts(String, u32),
@@ -74,7 +81,7 @@ pub enum Expr {
         register: u32,
         modulus: u32,
     },
-    /// A hash of a register of four bytes, below the modulus.
+    /// A hash of an address, below the modulus.
     Hash {
         from: u32,
         to: u32,
@@ -96,31 +103,36 @@ pub enum Expr {
 }
 
 impl Expr {
+    /// Keeps the bits of a mask.
+    pub fn only(register: u32, mask: &[u8]) -> Expr {
+        Expr::Bits { register, mask: mask.to_vec(), flip: vec![0; mask.len()] }
+    }
+
     /// The rule goes on only when an address field is inside (or outside) a range.
     pub fn within(field: Load, range: Cidr, inside: bool) -> Vec<Expr> {
-        let base = range.base().octets().to_vec();
+        let base = octets(range.base());
         vec![
             Expr::Load(field, REG_1),
-            Expr::Bits { register: REG_1, mask: range.mask().octets(), flip: [0; 4] },
+            Expr::only(REG_1, &octets(range.mask())),
             if inside { Expr::Equal(REG_1, base) } else { Expr::NotEqual(REG_1, base) },
         ]
     }
 
     /// The rule goes on only when an address field is this one.
-    pub fn address_is(field: Load, address: Ipv4Addr) -> Vec<Expr> {
-        vec![Expr::Load(field, REG_1), Expr::Equal(REG_1, address.octets().to_vec())]
+    pub fn address_is(field: Load, address: impl Into<IpAddr>) -> Vec<Expr> {
+        vec![Expr::Load(field, REG_1), Expr::Equal(REG_1, octets(address.into()))]
     }
 
-    pub(super) fn write(&self, out: &mut Message) {
+    pub(super) fn write(&self, out: &mut Message, family: Family) {
         let mut named = |name: &str, fill: &dyn Fn(&mut Message)| {
             out.text(1, name).nest(2, |data| fill(data));
         };
         match self {
-            Expr::Load(load, register) => write_load(*load, *register, &mut named),
+            Expr::Load(load, register) => write_load(*load, *register, family, &mut named),
             Expr::Equal(register, bytes) => named("cmp", &|data| compare(data, *register, 0, bytes)),
             Expr::NotEqual(register, bytes) => named("cmp", &|data| compare(data, *register, 1, bytes)),
             Expr::Bits { register, mask, flip } => named("bitwise", &|data| {
-                data.number_be(1, *register).number_be(2, *register).number_be(3, 4);
+                data.number_be(1, *register).number_be(2, *register).number_be(3, mask.len() as u32);
                 data.nest(4, |value| write_data(value, &Data::Value(mask.to_vec())));
                 data.nest(5, |value| write_data(value, &Data::Value(flip.to_vec())));
             }),
@@ -147,26 +159,23 @@ impl Expr {
                 data.number_be(1, *register).number_be(2, *modulus).number_be(3, 1).number_be(4, 0);
             }),
             Expr::Hash { from, to, modulus } => named("hash", &|data| {
-                data.number_be(1, *from).number_be(2, *to).number_be(3, 4).number_be(4, *modulus);
+                data.number_be(1, *from).number_be(2, *to).number_be(3, family.address().1).number_be(4, *modulus);
                 // A seed that does not change, so that rules written again send a client where it was sent before.
                 data.number_be(5, 0x5ca1_ab1e).number_be(6, 0).number_be(7, 0);
             }),
             Expr::DestinationNat { address, port } => named("nat", &|data| {
-                data.number_be(1, 1).number_be(2, libc::AF_INET as u32).number_be(3, *address).number_be(5, *port);
+                data.number_be(1, 1).number_be(2, family as u32).number_be(3, *address).number_be(5, *port);
             }),
             Expr::SourceNat { address } => named("nat", &|data| {
-                data.number_be(1, 0).number_be(2, libc::AF_INET as u32).number_be(3, *address);
+                data.number_be(1, 0).number_be(2, family as u32).number_be(3, *address);
             }),
             Expr::Masquerade => named("masq", &|data| {
                 // Random source ports: two flows never race for the same one.
                 data.number_be(1, 16);
             }),
-            Expr::RejectTcp => named("reject", &|data| {
-                data.number_be(1, 1).attr(2, &[0]);
-            }),
-            Expr::Reject => named("reject", &|data| {
-                data.number_be(1, 0).attr(2, &[3]);
-            }),
+            Expr::RejectTcp => reject(&mut named, 1, 0),
+            Expr::Reject => reject(&mut named, 0, family.port_unreachable()),
+            Expr::Remember { set, from, seconds } => remember(&mut named, set, *from, *seconds),
             Expr::Verdict(verdict) => named("immediate", &|data| {
                 data.number_be(1, 0).nest(2, |value| write_data(value, &Data::Verdict(verdict.clone())));
             }),
@@ -198,15 +207,29 @@ fn lookup(named: &mut Writer<'_>, set: &str, from: u32, more: &dyn Fn(&mut Messa
     });
 }
 
-fn write_load(load: Load, register: u32, named: &mut Writer<'_>) {
+fn reject(named: &mut Writer<'_>, how: u32, code: u8) {
+    named("reject", &|data| {
+        data.number_be(1, how).attr(2, &[code]);
+    });
+}
+
+fn remember(named: &mut Writer<'_>, set: &str, from: u32, seconds: u32) {
+    const UPDATE: u32 = 1;
+    named("dynset", &|data| {
+        data.text(1, set).number_be(3, UPDATE).number_be(4, from).attr(6, &(u64::from(seconds) * 1000).to_be_bytes());
+    });
+}
+
+fn write_load(load: Load, register: u32, family: Family, named: &mut Writer<'_>) {
+    let (source, (_, bytes)) = (family.source_offset(), family.address());
     let mut payload = |base: u32, offset: u32, length: u32| {
         named("payload", &|data| {
             data.number_be(1, register).number_be(2, base).number_be(3, offset).number_be(4, length);
         });
     };
     match load {
-        Load::Source => payload(NETWORK, 12, 4),
-        Load::Destination => payload(NETWORK, 16, 4),
+        Load::Source => payload(NETWORK, source, bytes),
+        Load::Destination => payload(NETWORK, source + bytes, bytes),
         Load::DestinationPort => payload(TRANSPORT, 2, 2),
         Load::Protocol | Load::Mark | Load::InputName | Load::OutputName => named("meta", &|data| {
             let key = match load {

@@ -6,7 +6,9 @@
 mod batch;
 mod data;
 mod expr;
+mod family;
 
-pub use batch::{Batch, Chain, Family, Hook, Kind, Map, Nft};
+pub use batch::{Batch, Chain, Hook, Kind, Map, Nft};
 pub use data::{Data, Verdict};
 pub use expr::{Expr, Load, REG, REG_1, REG_BEHIND_NAME};
+pub use family::Family;

@@ -57,6 +57,8 @@ struct Inner {
     node: String,
     fall_silent: FallSilent,
     answered: Answered,
+    /// What else the node answers.
+    further: Router,
     data_dir: PathBuf,
     pods: Directory,
     settings: Value,
@@ -89,9 +91,10 @@ impl Kubelet {
         (pods, settings): (Directory, Value),
         fall_silent: FallSilent,
         answered: Answered,
+        further: Router,
     ) -> Kubelet {
         let (node, data_dir, rates) = (node.to_owned(), data_dir.to_owned(), Rates::default());
-        Kubelet(Arc::new(Inner { node, fall_silent, answered, data_dir, pods, settings, rates }))
+        Kubelet(Arc::new(Inner { node, fall_silent, answered, further, data_dir, pods, settings, rates }))
     }
 
     pub fn pods(&self) -> &Directory {
@@ -126,6 +129,7 @@ impl Kubelet {
             .route("/logs/{*file}", any(machine_logs))
             .route("/drill", post(drill))
             .with_state(self.clone())
+            .merge(self.0.further.clone())
     }
 
     /// The files of control groups are made by the kernel when they are read, which may take a moment.
@@ -232,6 +236,7 @@ mod tests {
             (Directory::default(), json!({"kubeletconfig": {}})),
             Arc::new(|_| ()),
             Arc::new(|| [0, 0, 7, 0, 0, 0]),
+            Router::new(),
         );
         let check = async |path: &str, code: u16, part: &str| {
             let (found, text) = ask(&kubelet, path).await;

@@ -136,6 +136,7 @@ async fn cluster(name: &str, servers: usize, agents: usize) -> anyhow::Result<Cl
         agents,
         tied: true,
         uplink: false,
+        families: Default::default(),
         registries: Default::default(),
     })
     .await

@@ -16,7 +16,7 @@ use anyhow::Context as _;
 use place::{CONTAINER, Place};
 use skiff_pods::LogRange;
 use skiff_runtime::{ExecSpec, Phase};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -79,7 +79,7 @@ enum Verb {
     /// Leads ports of this machine to a container, until it ends
     #[command(hide = true)]
     Ports {
-        to: Ipv4Addr,
+        to: IpAddr,
         pid: i32,
         published: Vec<ports::Published>,
     },

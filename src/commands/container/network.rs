@@ -5,22 +5,24 @@
 use super::place::{ADDRESS_FILE, Found, Place};
 use anyhow::{Context as _, ensure};
 use skiff_network::policies::state::{Isolation, Policies};
-use skiff_network::{Cidr, Config, Network, Overlay};
+use skiff_network::{Cidr, Config, Network, Overlay, Ranges, Wishes};
 use skiff_runtime::{Pod, owned, private};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 fn config(place: &Place) -> anyhow::Result<Config> {
-    let range = |address: [u8; 4], prefix: u8| Cidr::around(Ipv4Addr::from(address), prefix);
+    let range = |address: [u8; 4], prefix: u8| Cidr::around(IpAddr::from(address), prefix);
     let dir = place.dir.join("network");
     private::dir(&dir).with_context(|| format!("making {}", dir.display()))?;
     // It is by this address that containers know their machine.
     let node_ip = crate::agent::default_address();
     Ok(Config {
         node: "containers".into(),
-        pod_cidr: range([10, 46, 0, 0], 24),
-        cluster_cidr: range([10, 46, 0, 0], 16),
-        service_cidr: range([10, 47, 0, 0], 24),
-        node_ip: node_ip.context("this machine has no way out; use --network host, or none")?,
+        ranges: vec![Ranges {
+            pods: range([10, 46, 0, 0], 24),
+            cluster: range([10, 46, 0, 0], 16),
+            services: range([10, 47, 0, 0], 24),
+        }],
+        node_ips: vec![node_ip.context("this machine has no way out; use --network host, or none")?],
         mtu: None,
         dns_ip: None,
         state_dir: dir,
@@ -29,16 +31,16 @@ fn config(place: &Place) -> anyhow::Result<Config> {
 }
 
 /// Wires a container; its address.
-pub async fn attach(place: &Place, pod: &Pod) -> anyhow::Result<Ipv4Addr> {
+pub async fn attach(place: &Place, pod: &Pod) -> anyhow::Result<IpAddr> {
     let config = config(place)?;
     // Commands at the same time would give out the same address.
     let _turn = owned::turn(&config.state_dir)?;
     ensure!(
-        !skiff_network::is_taken(config.cluster_cidr, config.service_cidr)?,
+        !skiff_network::is_taken(config.ranges[0].cluster, config.ranges[0].services)?,
         "this machine is a node of a cluster, whose network is its pods'; use --network host, or none"
     );
     let network = Network::start(config)?;
-    let ip = network.attach(&pod.spec().id, &pod.netns_path()?, Vec::new()).await?;
+    let ip = network.attach(&pod.spec().id, &pod.netns_path()?, Wishes::default()).await?[0];
     let mut open = Policies::default();
     network.pods().iter().for_each(|pod| open.set_pod(&pod.uid, Some(Isolation::default())));
     network.set_policies(open).await?;
@@ -55,7 +57,7 @@ pub async fn detach(place: &Place, one: &Found) -> anyhow::Result<()> {
     // Without a way out there is nothing to take back but the wire, which goes with the container.
     let Ok(config) = config(place) else { return Ok(()) };
     let _turn = owned::turn(&config.state_dir)?;
-    if skiff_network::is_taken(config.cluster_cidr, config.service_cidr)? {
+    if skiff_network::is_taken(config.ranges[0].cluster, config.ranges[0].services)? {
         return Ok(());
     }
     let network = Network::start(config)?;

@@ -4,7 +4,7 @@
 
 use anyhow::{Context as _, bail, ensure};
 use std::io::{Read as _, Write as _};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{FromRawFd as _, OwnedFd};
 use std::process::{Command, Stdio};
 use tokio::io::Interest;
@@ -55,7 +55,7 @@ pub fn check(ports: &[Published]) -> anyhow::Result<()> {
 
 /// Starts the process beside a container at `to`, whose first process is `pid`; returns when it listens.
 #[allow(clippy::zombie_processes, reason = "it outlives this process, and is nobody's to wait for")]
-pub fn open(ports: &[Published], to: Ipv4Addr, pid: i32) -> anyhow::Result<()> {
+pub fn open(ports: &[Published], to: IpAddr, pid: i32) -> anyhow::Result<()> {
     let own = std::env::current_exe().context("finding this binary")?;
     let mut command = Command::new(own);
     command
@@ -97,7 +97,7 @@ fn process(pid: i32) -> std::io::Result<AsyncFd<OwnedFd>> {
 }
 
 /// Leads ports to a container, until its first process ends.
-pub async fn serve(ports: &[Published], to: Ipv4Addr, pid: i32) -> anyhow::Result<()> {
+pub async fn serve(ports: &[Published], to: IpAddr, pid: i32) -> anyhow::Result<()> {
     let Ok(container) = process(pid) else {
         // It has ended already: there is nothing to lead to.
         return answer(LISTENING);

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail, ensure};
 use skiff_pods::Resolver;
 use skiff_runtime::image::{Credentials, ImageName};
 use skiff_runtime::{ContainerSpec, ImageRecord, LogSpec, Mount, Pod, PodSpec};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::Path;
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
@@ -77,7 +77,7 @@ async fn make(place: &Place, args: &RunArgs, name: &str) -> anyhow::Result<Pod> 
 }
 
 /// The files by which programs find names, as this machine has them.
-fn names(pod: &Pod, address: Option<Ipv4Addr>) -> anyhow::Result<Vec<Mount>> {
+fn names(pod: &Pod, address: Option<IpAddr>) -> anyhow::Result<Vec<Mount>> {
     // What answers on this machine's loopback is out of reach of a container, unless that is its own.
     let resolver = match pod.spec().host_network {
         true => std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default(),
@@ -134,7 +134,7 @@ async fn start(place: &Place, args: &RunArgs, pod: &Pod, mut spec: ContainerSpec
     Ok(streams::code(ended.exit_code))
 }
 
-fn lead(ports: &[Published], address: Option<Ipv4Addr>, pid: i32) -> anyhow::Result<()> {
+fn lead(ports: &[Published], address: Option<IpAddr>, pid: i32) -> anyhow::Result<()> {
     match address.filter(|_| !ports.is_empty()) {
         Some(address) => ports::open(ports, address, pid),
         None => Ok(()),

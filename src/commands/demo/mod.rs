@@ -34,7 +34,15 @@ pub async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
     let begun = Instant::now();
     let dir =
         args.dir.clone().unwrap_or_else(|| std::env::temp_dir().join(format!("skiff-demo-{}", std::process::id())));
-    let shape = Shape { dir, servers: 3, agents: 3, tied: !args.keep, uplink: false, registries: Default::default() };
+    let shape = Shape {
+        dir,
+        servers: 3,
+        agents: 3,
+        tied: !args.keep,
+        uplink: false,
+        families: Default::default(),
+        registries: Default::default(),
+    };
     report::step("three servers and three agents, each a process in a network namespace of its own");
     let cluster = Cluster::start(&shape).await?;
     let mut report = Report::default();

@@ -13,6 +13,7 @@ pub mod ca;
 pub mod delete;
 pub mod describe;
 mod discovery;
+pub mod doctor;
 mod documents;
 pub mod drill;
 pub mod exec;
@@ -49,6 +50,7 @@ pub enum Verb {
     Describe(describe::Options),
     Delete(delete::Options),
     Drill(drill::Options),
+    Doctor(doctor::Options),
     Explain(explain::Options),
     Logs(logs::Options),
     Exec(exec::Options),
@@ -69,6 +71,7 @@ pub async fn run(verb: Verb) -> anyhow::Result<ExitCode> {
         Verb::Get(options) => get::run(options).await,
         Verb::Describe(options) => describe::run(options).await,
         Verb::Delete(options) => delete::run(options).await,
+        Verb::Doctor(options) => doctor::run(options).await,
         Verb::Drill(options) => drill::run(options).await,
         Verb::Explain(options) => explain::run(options).await,
         Verb::Logs(options) => logs::run(options).await,

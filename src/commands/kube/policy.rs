@@ -8,7 +8,7 @@ use serde_json::Value;
 use skiff_api::meta;
 use skiff_api::network_policy::trace::{Direction, End, Pod, Target, Verdict, verdict};
 use skiff_api::network_policy::{Labels, NetworkPolicy};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::process::ExitCode;
 
 /// What NetworkPolicies let through
@@ -98,7 +98,7 @@ fn target(text: &str) -> anyhow::Result<Target> {
 }
 
 async fn place(api: &Api, text: &str) -> anyhow::Result<Place> {
-    if let Ok(ip) = text.parse::<Ipv4Addr>() {
+    if let Ok(ip) = text.parse::<IpAddr>() {
         let end = End { ip: Some(ip), pod: None };
         return Ok(Place { name: text.to_owned(), end, node: String::new(), is_host: false });
     }

@@ -4,13 +4,12 @@
 //! all address blocks with the same ports, and one for each group of pods and protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
 
 use sha2::{Digest as _, Sha256};
 use skiff_netlink::Cidr;
 
 use crate::config::Protocol;
-use crate::policies::intervals::{Interval, merged, without};
+use crate::policies::intervals::{Interval, merged, number, of_family, without};
 
 /// Connections with these peers, to these ports.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,8 +55,9 @@ impl Default for Allowed {
 impl Peers {
     /// The addresses of a block, but for some.
     pub fn block(block: Cidr, except: &[Cidr]) -> Peers {
-        let interval = |cidr: &Cidr| (cidr.base().to_bits(), cidr.base().to_bits() | !cidr.mask().to_bits());
-        Peers::Blocks(without(interval(&block), except.iter().map(interval).collect()))
+        let interval = |cidr: &Cidr| (number(cidr.base()), number(cidr.last()));
+        let left = without(interval(&block), except.iter().map(interval).collect());
+        Peers::Blocks(left.into_iter().flat_map(|part| of_family(part, block.base().is_ipv4())).collect())
     }
 }
 
@@ -82,7 +82,7 @@ impl Allowed {
             joined(ports).into_iter().map(move |ports| Line { peers: peers.clone(), ports })
         });
         let blocks = blocks.into_iter().map(|(ports, all)| (ports, merged(all))).filter(|(_, all)| !all.is_empty());
-        let whole = [(0, Ipv4Addr::BROADCAST.to_bits())];
+        let whole = [(0, u128::MAX)];
         let blocks = blocks
             .map(|(ports, all)| Line { peers: if all == whole { Peers::Anybody } else { Peers::Blocks(all) }, ports });
         let lines: BTreeSet<Line> = others.chain(blocks).collect();
@@ -147,7 +147,11 @@ mod tests {
         };
         check(&[], Some(&[]));
         check(&[(Peers::Anybody, Ports::Every), (group("a"), http.clone())], None);
-        check(&[(block("0.0.0.0/1", &[]), Ports::Every), (block("128.0.0.0/1", &[]), Ports::Every)], None);
+        let all = ["0.0.0.0/1", "128.0.0.0/1", "::/0"].map(|text| (block(text, &[]), Ports::Every));
+        check(&all, None);
+        // All of one family is not everybody.
+        check(&all[..2], Some(&[(block("0.0.0.0/0", &[]), Ports::Every)]));
+        check(&all[2..], Some(&all[2..]));
         let both = Ports::Numbers(TCP, vec![(80, 80), (443, 443)]);
         check(&[(group("a"), https.clone()), (group("a"), http.clone())], Some(&[(group("a"), both)]));
         check(&[(group("a"), http.clone()), (group("a"), Ports::Every)], Some(&[(group("a"), Ports::Every)]));

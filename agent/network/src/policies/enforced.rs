@@ -2,12 +2,11 @@
 //!
 //! An agent that has just begun knows neither. Until it is told, the rules that an earlier one left go on.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use anyhow::Result;
-use skiff_netlink::nft::{Batch, Nft};
+use skiff_netlink::nft::{Batch, Family, Nft};
 
-use crate::layout::FAMILY;
 use crate::policies::program::{Program, change};
 use crate::policies::state::Policies;
 use crate::policies::table::TABLE;
@@ -15,6 +14,7 @@ use crate::policies::table::TABLE;
 /// See the module.
 #[derive(Debug)]
 pub struct Enforced {
+    family: Family,
     nft: Nft,
     /// None: nobody has said yet.
     policies: Option<Policies>,
@@ -23,10 +23,10 @@ pub struct Enforced {
 }
 
 impl Enforced {
-    pub fn open() -> Result<Enforced> {
+    pub fn open(family: Family) -> Result<Enforced> {
         let mut nft = Nft::open()?;
-        let is_there = nft.has_table(FAMILY, TABLE)?;
-        Ok(Enforced { nft, policies: None, in_kernel: (!is_there).then(Program::default) })
+        let is_there = nft.has_table(family, TABLE)?;
+        Ok(Enforced { family, nft, policies: None, in_kernel: (!is_there).then(Program::default) })
     }
 
     /// This is to hold from the next [`Enforced::reach`] on.
@@ -43,11 +43,11 @@ impl Enforced {
     ///
     /// # Errors
     /// The kernel refuses: then everything is as it was.
-    pub fn reach<'a>(&mut self, pods: impl IntoIterator<Item = (&'a str, Ipv4Addr)>) -> Result<()> {
+    pub fn reach<'a>(&mut self, pods: impl IntoIterator<Item = (&'a str, IpAddr)>) -> Result<()> {
         let Some(policies) = &self.policies else { return Ok(()) };
         let wanted = Program::new(policies, pods);
         if let Some(now) = self.in_kernel.take() {
-            let mut batch = Batch::new(FAMILY, TABLE);
+            let mut batch = Batch::new(self.family, TABLE);
             change(&mut batch, &now, &wanted);
             match self.nft.commit("change the rules of network policies", batch) {
                 Ok(()) => {
@@ -58,7 +58,7 @@ impl Enforced {
             }
         }
         // In one transaction: the old rules hold until the new ones do.
-        let mut batch = Batch::new(FAMILY, TABLE);
+        let mut batch = Batch::new(self.family, TABLE);
         batch.add_table();
         batch.delete_table();
         change(&mut batch, &Program::default(), &wanted);
@@ -70,6 +70,6 @@ impl Enforced {
     /// Takes the table away.
     pub fn drop_table(&mut self) -> Result<()> {
         (self.policies, self.in_kernel) = (None, None);
-        Ok(self.nft.drop_table(FAMILY, TABLE)?)
+        Ok(self.nft.drop_table(self.family, TABLE)?)
     }
 }

@@ -1,7 +1,24 @@
 //! Sets of numbers as intervals: addresses and ports.
 
+use std::net::IpAddr;
+
 /// First and last.
-pub type Interval = (u32, u32);
+pub type Interval = (u128, u128);
+
+/// Addresses of both families are numbers on one line: those of IPv4 lie where IPv6 keeps room for them (RFC 4291, 2.5.5.2).
+pub const IPV4: Interval = (0xffff_0000_0000, 0xffff_ffff_ffff);
+
+pub fn number(ip: IpAddr) -> u128 {
+    match ip {
+        IpAddr::V4(ip) => ip.to_ipv6_mapped().to_bits(),
+        IpAddr::V6(ip) => ip.to_bits(),
+    }
+}
+
+/// What of an interval of addresses is IPv4; or what is not.
+pub fn of_family(all: Interval, is_ipv4: bool) -> Vec<Interval> {
+    if is_ipv4 { merged(vec![(all.0.max(IPV4.0), all.1.min(IPV4.1))]) } else { without(all, vec![IPV4]) }
+}
 
 /// The same numbers in as few intervals as can be, in order.
 pub fn merged(mut all: Vec<Interval>) -> Vec<Interval> {
@@ -34,7 +51,7 @@ pub fn without(whole: Interval, except: Vec<Interval>) -> Vec<Interval> {
 mod tests {
     use super::*;
 
-    const END: u32 = u32::MAX;
+    const END: u128 = u128::MAX;
 
     #[test]
     fn intervals_that_touch_are_one() {

@@ -4,7 +4,7 @@
 //! whatever the number of policies.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use imbl::ordmap::DiffItem;
@@ -28,7 +28,7 @@ pub struct Program {
 
 impl Program {
     /// For pods, by uid and address. A pod of which nothing is known is isolated, and nothing is allowed.
-    pub fn new<'a>(policies: &Policies, pods: impl IntoIterator<Item = (&'a str, Ipv4Addr)>) -> Program {
+    pub fn new<'a>(policies: &Policies, pods: impl IntoIterator<Item = (&'a str, IpAddr)>) -> Program {
         let nothing = Arc::new(Allowed::default());
         let closed = Isolation { ingress: Some(nothing.clone()), egress: Some(nothing) };
         let mut program = Program::default();
@@ -38,7 +38,7 @@ impl Program {
                 program.selves.insert(source_key(uid, ip));
             }
             if let Some(allowed) = ingress {
-                program.isolate((TO_PODS, ip.octets().to_vec()), Direction::In, allowed, policies);
+                program.isolate((TO_PODS, skiff_netlink::octets(ip)), Direction::In, allowed, policies);
             }
             if let Some(allowed) = egress {
                 program.isolate((FROM_PODS, device_key(uid)), Direction::Out, allowed, policies);
@@ -82,7 +82,7 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
     for ((name, with_ports), members) in &to.groups {
         let before = from.groups.get(&(name.clone(), *with_ports));
         if before.is_none() {
-            batch.add_map(&table::group_set(name, *with_ports));
+            batch.add_map(&table::group_set(name, *with_ports, batch.family()));
         }
         change_group(batch, name, *with_ports, before.unwrap_or(&Members::new()), members);
     }
@@ -94,8 +94,8 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
     let dead: Vec<_> = from.chains.keys().filter(|name| !to.chains.contains_key(*name)).collect();
     dead.iter().for_each(|name| batch.flush_chain(name));
     dead.iter().for_each(|name| batch.delete_chain(name));
-    for (name, with_ports) in from.groups.keys().filter(|group| !to.groups.contains_key(*group)) {
-        batch.delete_map(&table::group_set(name, *with_ports).name);
+    for (name, _) in from.groups.keys().filter(|group| !to.groups.contains_key(*group)) {
+        batch.delete_map(&table::group_name(name));
     }
 }
 
@@ -103,12 +103,13 @@ fn change_group(batch: &mut Batch, name: &str, with_ports: bool, from: &Members,
     let (mut gone, mut fresh) = (Vec::new(), Vec::new());
     for difference in from.diff(to) {
         match difference {
+            DiffItem::Add(member, _) | DiffItem::Remove(member, _) if !batch.family().has(member.ip) => {}
             DiffItem::Add(member, _) => fresh.push((table::member(member, with_ports), Data::None)),
             DiffItem::Remove(member, _) => gone.push(table::member(member, with_ports)),
             DiffItem::Update { .. } => {}
         }
     }
-    let set = table::group_set(name, with_ports).name;
+    let set = table::group_name(name);
     batch.delete_elements(&set, &gone);
     batch.add_elements(&set, &fresh);
 }
@@ -137,8 +138,8 @@ mod tests {
     use crate::policies::state::Member;
     use skiff_netlink::nft::Family;
 
-    fn address(n: u32) -> Ipv4Addr {
-        Ipv4Addr::from_bits(Ipv4Addr::new(10, 42, 0, 0).to_bits() + n)
+    fn address(n: u32) -> IpAddr {
+        IpAddr::V4((0x0a2a_0000 + n).into())
     }
 
     /// Pods that may be reached by a group.

@@ -1,7 +1,7 @@
 //! What holds for the pods of a node: a value, whose copies share what did not change.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub struct Isolation {
 /// A pod of a group, with one of its ports where that matters (otherwise 0).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Member {
-    pub ip: Ipv4Addr,
+    pub ip: IpAddr,
     pub port: u16,
 }
 
@@ -28,7 +28,7 @@ impl FromStr for Member {
     type Err = std::net::AddrParseError;
 
     fn from_str(text: &str) -> Result<Member, Self::Err> {
-        let with_port = || text.parse().map(|at: std::net::SocketAddrV4| Member { ip: *at.ip(), port: at.port() });
+        let with_port = || text.parse().map(|at: std::net::SocketAddr| Member { ip: at.ip(), port: at.port() });
         text.parse().map(|ip| Member { ip, port: 0 }).or_else(|_| with_port())
     }
 }
@@ -103,6 +103,6 @@ mod tests {
         check("10.42.1.5", "10.42.2.5:8080", "10.42.2.5:8080");
         check("10.42.2.5:8080", "", "");
         assert_eq!(policies, Policies::default());
-        assert!("10.42.1".parse::<Member>().is_err() && "fd00::1".parse::<Member>().is_err());
+        assert!("10.42.1".parse::<Member>().is_err() && "[fd00::1]:80".parse::<Member>().is_ok_and(|m| m.port == 80));
     }
 }

@@ -9,10 +9,13 @@
 //!
 //! A pod is known by its device where it sends, not by the source that it writes. Services are translated before packets are forwarded: what counts is the pod at the end.
 
-use skiff_netlink::nft::{Batch, Chain, Data, Expr, Hook, Kind, Load, Map, REG, REG_1, REG_BEHIND_NAME, Verdict};
+use skiff_netlink::nft::{
+    Batch, Chain, Data, Expr, Family, Hook, Kind, Load, Map, REG, REG_1, REG_BEHIND_NAME, Verdict,
+};
 
+use crate::layout::{DEVICE, PORT, set, verdicts};
 use crate::policies::allowed::{Line, Peers, Ports};
-use crate::policies::intervals::Interval;
+use crate::policies::intervals::{Interval, of_family};
 use crate::policies::state::Member;
 
 /// The table's name.
@@ -25,13 +28,6 @@ pub const TO_PODS: &str = "to-pods";
 pub const SELVES: &str = "selves";
 
 const FORWARD: &str = "forward";
-/// nft's numbers of types.
-const TYPE_ADDRESS: u32 = 7;
-const TYPE_PORT: u32 = 13;
-const TYPE_DEVICE: u32 = 41;
-/// Joined types are six bits apart.
-const TYPE_DEVICE_AND_ADDRESS: u32 = TYPE_DEVICE << 6 | TYPE_ADDRESS;
-const TYPE_ADDRESS_AND_PORT: u32 = TYPE_ADDRESS << 6 | TYPE_PORT;
 /// ESTABLISHED and RELATED (enum ip_conntrack_info, as bits).
 const GOES_ON: u32 = 1 << 1 | 1 << 2;
 
@@ -47,16 +43,16 @@ pub enum Direction {
 /// Makes the table with nobody isolated in it.
 pub fn base(batch: &mut Batch) {
     batch.add_table();
-    let map = |name: &str, key_type, key_length, data| Map { name: name.to_owned(), key_type, key_length, data };
-    batch.add_map(&map(FROM_PODS, TYPE_DEVICE, 16, Some(None)));
-    batch.add_map(&map(TO_PODS, TYPE_ADDRESS, 4, Some(None)));
-    batch.add_map(&map(SELVES, TYPE_DEVICE_AND_ADDRESS, 20, None));
+    let address = batch.family().address();
+    batch.add_map(&verdicts(FROM_PODS, &[DEVICE]));
+    batch.add_map(&verdicts(TO_PODS, &[address]));
+    batch.add_map(&set(SELVES, &[DEVICE, address]));
     let hook = Hook { kind: Kind::Filter, number: 2, priority: 0, device: None, drop: false };
     batch.add_chain(&Chain { name: FORWARD.to_owned(), hook: Some(hook) });
     let accept = || Expr::Verdict(Verdict::Accept);
     let established = [
         Expr::Load(Load::ConnectionState, REG_1),
-        Expr::Bits { register: REG_1, mask: GOES_ON.to_ne_bytes(), flip: [0; 4] },
+        Expr::only(REG_1, &GOES_ON.to_ne_bytes()),
         Expr::NotEqual(REG_1, vec![0; 4]),
         accept(),
     ];
@@ -73,18 +69,17 @@ pub fn base(batch: &mut Batch) {
 }
 
 /// The set that holds a group, with ports or without.
-pub fn group_set(name: &str, with_ports: bool) -> Map {
-    let (key_type, key_length) = if with_ports { (TYPE_ADDRESS_AND_PORT, 8) } else { (TYPE_ADDRESS, 4) };
-    Map { name: group_name(name), key_type, key_length, data: None }
+pub fn group_set(name: &str, with_ports: bool, family: Family) -> Map {
+    set(&group_name(name), &[family.address(), PORT][..if with_ports { 2 } else { 1 }])
 }
 
-fn group_name(name: &str) -> String {
+pub fn group_name(name: &str) -> String {
     format!("peers/{name}")
 }
 
 /// A member as its group's set has it.
 pub fn member(member: &Member, with_ports: bool) -> Vec<u8> {
-    let mut key = member.ip.octets().to_vec();
+    let mut key = skiff_netlink::octets(member.ip);
     if with_ports {
         key.extend(member.port.to_be_bytes());
         key.extend([0, 0]);
@@ -95,7 +90,7 @@ pub fn member(member: &Member, with_ports: bool) -> Vec<u8> {
 /// Writes what may pass into a chain; whatever matches nothing is dropped.
 pub fn write(batch: &mut Batch, chain: &str, direction: Direction, lines: &[Line]) {
     for line in lines {
-        let mut rule = peers(batch, direction, &line.peers);
+        let Some(mut rule) = peers(batch, direction, &line.peers) else { continue };
         rule.extend(ports(batch, &line.ports));
         rule.push(Expr::Verdict(Verdict::Return));
         batch.add_rule(chain, &rule);
@@ -103,14 +98,16 @@ pub fn write(batch: &mut Batch, chain: &str, direction: Direction, lines: &[Line
     batch.add_rule(chain, &[Expr::Verdict(Verdict::Drop)]);
 }
 
-fn peers(batch: &mut Batch, direction: Direction, peers: &Peers) -> Vec<Expr> {
+/// None where nobody of the table's family is meant.
+fn peers(batch: &mut Batch, direction: Direction, peers: &Peers) -> Option<Vec<Expr>> {
     let other_end = Expr::Load(if direction == Direction::In { Load::Source } else { Load::Destination }, REG_1);
     match peers {
-        Peers::Anybody => Vec::new(),
-        Peers::Group(name) => vec![other_end, Expr::InSet(group_name(name), REG_1)],
+        Peers::Anybody => Some(Vec::new()),
+        Peers::Group(name) => Some(vec![other_end, Expr::InSet(group_name(name), REG_1)]),
         Peers::Blocks(all) => {
-            let bytes = |address: u32| address.to_be_bytes().to_vec();
-            vec![other_end, among(batch, (TYPE_ADDRESS, 4), all, bytes)]
+            let family = batch.family();
+            let all: Vec<_> = all.iter().flat_map(|block| of_family(*block, family == Family::Ipv4)).collect();
+            (!all.is_empty()).then(|| vec![other_end, among(batch, family.address(), &all)])
         }
     }
 }
@@ -121,12 +118,11 @@ fn ports(batch: &mut Batch, ports: &Ports) -> Vec<Expr> {
     match ports {
         Ports::Every => {}
         Ports::Numbers(_, all) => {
-            let bytes = |port: u32| port.to_be_bytes()[2..].to_vec();
-            rule.extend([Expr::Load(Load::DestinationPort, REG_1), among(batch, (TYPE_PORT, 2), all, bytes)]);
+            rule.extend([Expr::Load(Load::DestinationPort, REG_1), among(batch, (PORT.0, 2), all)]);
         }
         Ports::Named(_, group) => rule.extend([
             Expr::Load(Load::Destination, REG[0]),
-            Expr::Load(Load::DestinationPort, REG[1]),
+            Expr::Load(Load::DestinationPort, batch.family().behind(REG[0])),
             Expr::InSet(group_name(group), REG[0]),
         ]),
     }
@@ -134,7 +130,8 @@ fn ports(batch: &mut Batch, ports: &Ports) -> Vec<Expr> {
 }
 
 /// Ends the rule unless the first register is in one of the intervals.
-fn among(batch: &mut Batch, key: (u32, u32), all: &[Interval], bytes: impl Fn(u32) -> Vec<u8>) -> Expr {
+fn among(batch: &mut Batch, key: (u32, u32), all: &[Interval]) -> Expr {
+    let bytes = |number: u128| number.to_be_bytes()[16 - key.1 as usize..].to_vec();
     match all {
         [(only, last)] if only == last => Expr::Equal(REG_1, bytes(*only)),
         _ => {

@@ -1,30 +1,33 @@
 //! Packets between pods, nodes and services, in namespaces that each test makes: two nodes joined by a wire, pods on each, a stranger outside.
 
+mod families;
 mod nodes;
 mod policies;
+mod wires;
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{ErrorKind, Read};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use nodes::{TestPod, ask, config, may_run, open, path_of, pod, serve, two_nodes};
+use nodes::{TestPod, ask, config, may_run, of_families, open, path_of, pod, serve, two_nodes};
 use skiff_netlink::netns;
 use skiff_netlink::route::{Address, Route, Rt};
 use skiff_network::rules::{Choice, Endpoint, PortKey, ServicePort, ServiceState};
-use skiff_network::{HostPort, Network, Overlay, Protocol};
+use skiff_network::{HostPort, Network, Overlay, Protocol, Wishes};
 
-const SERVICE: Ipv4Addr = Ipv4Addr::new(10, 43, 0, 50);
+const SERVICE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 43, 0, 50));
+const SERVICE6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd43, 0, 0, 0, 0, 0, 0, 0x50));
 
-fn service(endpoints: &[Ipv4Addr], protocol: Protocol, node_port: Option<u16>, sticky: bool) -> ServiceState {
+fn service(endpoints: &[IpAddr], protocol: Protocol, node_port: Option<u16>, sticky: Option<u32>) -> ServiceState {
     let choice =
         Choice { endpoints: endpoints.iter().map(|ip| Endpoint { ip: *ip, port: 8080 }).collect(), elsewhere: false };
     let key = PortKey { namespace: "default".into(), service: "web".into(), protocol, port: 80 };
     let port = ServicePort {
-        cluster_ips: vec![SERVICE],
+        cluster_ips: vec![SERVICE, SERVICE6],
         node_port,
         sticky,
         inside: choice.clone(),
@@ -36,7 +39,7 @@ fn service(endpoints: &[Ipv4Addr], protocol: Protocol, node_port: Option<u16>, s
     state
 }
 
-fn tally(namespace: &File, to: (Ipv4Addr, u16), times: usize) -> BTreeMap<String, usize> {
+fn tally(namespace: &File, to: (IpAddr, u16), times: usize) -> BTreeMap<String, usize> {
     let mut seen = BTreeMap::new();
     for _ in 0..times {
         let answer = ask(namespace, to).unwrap();
@@ -45,8 +48,10 @@ fn tally(namespace: &File, to: (Ipv4Addr, u16), times: usize) -> BTreeMap<String
     seen
 }
 
-async fn pods_and_services(test: &str, overlay: Overlay) {
-    let [one, two] = two_nodes(test, overlay).await;
+async fn pods_and_services(test: &str, overlay: Overlay, machines: &str, pods: &str) {
+    println!("{overlay:?}, machines with IPv{machines}, pods with IPv{pods}");
+    let web = (if pods.starts_with('4') { SERVICE } else { SERVICE6 }, 80);
+    let [one, two] = of_families(test, overlay, machines, pods).await;
     let a = pod(&one, "pod-a", vec![]).await;
     let b = pod(&one, "pod-b", vec![]).await;
     let c = pod(&two, "pod-c", vec![]).await;
@@ -59,41 +64,42 @@ async fn pods_and_services(test: &str, overlay: Overlay) {
     assert_eq!(ask(&c.namespace, (a.ip, 8080)).unwrap(), format!("a {}", c.ip));
     assert!(ask(&one.namespace, (a.ip, 8080)).unwrap().starts_with("a "));
     assert!(ask(&one.namespace, (c.ip, 8080)).unwrap().starts_with("c "));
-    // A pod address that nobody has is refused at once.
-    let start = Instant::now();
-    ask(&a.namespace, (Ipv4Addr::new(10, 42, 1, 200), 8080)).unwrap_err();
-    assert!(start.elapsed() < Duration::from_secs(1));
+    // A pod address that nobody has is refused. (TCP over IPv6 hears that only of its second try: the first answer comes before `connect` listens.)
+    let nobody = skiff_network::Cidr::around(a.ip, if a.ip.is_ipv4() { 24 } else { 64 }).nth(200).unwrap();
+    let socket =
+        netns::inside_file(&a.namespace, || TcpStream::connect_timeout(&(nobody, 80).into(), Duration::from_secs(9)));
+    assert!(matches!(socket.unwrap().unwrap_err().kind(), ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable));
 
     // No service yet: refused. No endpoints: refused. With endpoints: balanced, from pods of both nodes and from the node itself.
-    let refused = |from: &File| assert_eq!(ask(from, (SERVICE, 80)).unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    let refused = |from: &File| assert_eq!(ask(from, web).unwrap_err().kind(), ErrorKind::ConnectionRefused);
     refused(&a.namespace);
     refused(&one.namespace);
     for node in [&one, &two] {
-        node.network.set_services(service(&[], Protocol::Tcp, None, false)).await.unwrap();
+        node.network.set_services(service(&[], Protocol::Tcp, None, None)).await.unwrap();
     }
     refused(&a.namespace);
     refused(&one.namespace);
     let all = [a.ip, b.ip, c.ip];
     for node in [&one, &two] {
-        node.network.set_services(service(&all, Protocol::Tcp, Some(30080), false)).await.unwrap();
+        node.network.set_services(service(&all, Protocol::Tcp, Some(30080), None)).await.unwrap();
     }
     for from in [&a.namespace, &c.namespace] {
-        let seen = tally(from, (SERVICE, 80), 60);
+        let seen = tally(from, web, 60);
         assert_eq!(seen.len(), 3, "{seen:?}");
     }
-    assert_eq!(tally(&one.namespace, (SERVICE, 80), 60).len(), 3);
+    assert_eq!(tally(&one.namespace, web, 60).len(), 3);
     // The node port of either node leads to all pods; a stranger would come from the wire.
     assert_eq!(tally(&two.namespace, (one.ip, 30080), 60).len(), 3);
     assert_eq!(tally(&one.namespace, (one.ip, 30080), 60).len(), 3);
     assert_eq!(tally(&a.namespace, (two.ip, 30080), 60).len(), 3);
 
     // Alone behind its service, a pod meets itself, as coming from the node.
-    one.network.set_services(service(&[a.ip], Protocol::Tcp, Some(30080), false)).await.unwrap();
-    assert_eq!(ask(&a.namespace, (SERVICE, 80)).unwrap(), format!("a {}", one.ip));
-    assert_eq!(ask(&b.namespace, (SERVICE, 80)).unwrap(), format!("a {}", b.ip));
+    one.network.set_services(service(&[a.ip], Protocol::Tcp, Some(30080), None)).await.unwrap();
+    assert_eq!(ask(&a.namespace, web).unwrap(), format!("a {}", one.ip));
+    assert_eq!(ask(&b.namespace, web).unwrap(), format!("a {}", b.ip));
     // Sticky: always the same.
-    one.network.set_services(service(&all, Protocol::Tcp, None, true)).await.unwrap();
-    assert_eq!(tally(&a.namespace, (SERVICE, 80), 20).len(), 1);
+    one.network.set_services(service(&all, Protocol::Tcp, None, Some(100))).await.unwrap();
+    assert_eq!(tally(&a.namespace, web, 20).len(), 1);
     assert!(ask(&two.namespace, (one.ip, 30080)).is_err(), "the node port is gone");
     // Gone again: refused.
     one.network.set_services(ServiceState::default()).await.unwrap();
@@ -115,14 +121,18 @@ async fn pods_and_services(test: &str, overlay: Overlay) {
 #[tokio::test]
 async fn pods_and_services_by_routes() {
     if may_run("pods_and_services_by_routes") {
-        pods_and_services("routes", Overlay::Auto).await;
+        for (machines, pods) in [("4", "4"), ("6", "6"), ("46", "64")] {
+            pods_and_services("routes", Overlay::Auto, machines, pods).await;
+        }
     }
 }
 
 #[tokio::test]
 async fn pods_and_services_by_vxlan() {
     if may_run("pods_and_services_by_vxlan") {
-        pods_and_services("vxlan", Overlay::Vxlan).await;
+        for (machines, pods) in [("4", "4"), ("6", "6"), ("4", "64"), ("6", "46")] {
+            pods_and_services("vxlan", Overlay::Vxlan, machines, pods).await;
+        }
     }
 }
 
@@ -135,20 +145,29 @@ async fn a_restart_finds_pods_and_rules() {
     let port = HostPort { host_ip: None, host_port: 8081, container_port: 8080, protocol: Protocol::Tcp };
     let a = pod(&one, "pod-a", vec![port.clone()]).await;
     serve(&a.namespace, 8080, "a");
-    one.network.set_services(service(&[a.ip], Protocol::Tcp, None, false)).await.unwrap();
+    one.network.set_services(service(&[a.ip], Protocol::Tcp, None, None)).await.unwrap();
     assert_eq!(ask(&two.namespace, (one.ip, 8081)).unwrap(), format!("a {}", two.ip));
 
     let again =
         netns::inside_file(&one.namespace, || Network::start(config("restart", 1, Overlay::Auto)).unwrap()).unwrap();
-    assert_eq!(again.pods().into_iter().map(|pod| (pod.uid, pod.ip)).collect::<Vec<_>>(), [("pod-a".to_owned(), a.ip)]);
+    assert_eq!(
+        again.pods().into_iter().map(|pod| (pod.uid, pod.ips[0])).collect::<Vec<_>>(),
+        [("pod-a".to_owned(), a.ip)]
+    );
     // What the first process programmed goes on; the second adds to it and replaces it without a gap.
     assert!(ask(&one.namespace, (SERVICE, 80)).unwrap().starts_with("a "));
-    assert_eq!(again.attach("pod-a", &path_of(&a.namespace), vec![port]).await.unwrap(), a.ip);
+    assert_eq!(
+        again
+            .attach("pod-a", &path_of(&a.namespace), Wishes { host_ports: vec![port], ..Wishes::default() })
+            .await
+            .unwrap()[0],
+        a.ip
+    );
     let b = TestPod { namespace: Arc::new(netns::create().unwrap()), ip: a.ip };
     again.set_policies(open(&["pod-a", "pod-b"])).await.unwrap();
-    let b_ip = again.attach("pod-b", &path_of(&b.namespace), vec![]).await.unwrap();
+    let b_ip = again.attach("pod-b", &path_of(&b.namespace), Default::default()).await.unwrap()[0];
     assert_ne!(b_ip, a.ip);
-    again.set_services(service(&[a.ip], Protocol::Tcp, None, false)).await.unwrap();
+    again.set_services(service(&[a.ip], Protocol::Tcp, None, None)).await.unwrap();
     assert_eq!(ask(&b.namespace, (SERVICE, 80)).unwrap(), format!("a {b_ip}"));
     assert!(ask(&two.namespace, (one.ip, 8081)).unwrap().starts_with("a "));
     again.detach("pod-a").await.unwrap();
@@ -166,7 +185,7 @@ async fn what_leaves_the_cluster_is_masqueraded() {
     let [one, two] = two_nodes("masquerade", Overlay::Auto).await;
     let a = pod(&one, "pod-a", vec![]).await;
     // A stranger beyond node two, which knows nothing of pods: reached by an address of its own.
-    let outside = Ipv4Addr::new(203, 0, 113, 7);
+    let outside = IpAddr::from([203, 0, 113, 7]);
     netns::inside_file(&two.namespace, || {
         let mut rt = Rt::open().unwrap();
         let lo = rt.link("lo").unwrap().unwrap().index;
@@ -188,7 +207,7 @@ async fn what_leaves_the_cluster_is_masqueraded() {
 }
 
 /// Connects from a port that the caller chooses, as a client does that comes round to a port again.
-fn ask_from(namespace: &File, port: u16, to: (Ipv4Addr, u16)) -> std::io::Result<String> {
+fn ask_from(namespace: &File, port: u16, to: (IpAddr, u16)) -> std::io::Result<String> {
     use nix::sys::socket::*;
     netns::inside_file(namespace, || {
         let socket = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
@@ -197,8 +216,7 @@ fn ask_from(namespace: &File, port: u16, to: (Ipv4Addr, u16)) -> std::io::Result
         // Closed by a reset, so that the port is free at once.
         setsockopt(&socket, sockopt::Linger, &nix::libc::linger { l_onoff: 1, l_linger: 0 })?;
         bind(socket.as_raw_fd(), &SockaddrIn::new(0, 0, 0, 0, port))?;
-        let [a, b, c, d] = to.0.octets();
-        connect(socket.as_raw_fd(), &SockaddrIn::new(a, b, c, d, to.1))?;
+        connect(socket.as_raw_fd(), &SockaddrStorage::from(SocketAddr::from(to)))?;
         let mut text = String::new();
         TcpStream::from(socket).read_to_string(&mut text)?;
         Ok(text)
@@ -214,10 +232,10 @@ async fn a_port_that_was_used_towards_a_dead_endpoint_is_good_again() {
     let [one, two] = two_nodes("reuse", Overlay::Auto).await;
     let (a, b) = (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await);
     serve(&b.namespace, 8080, "b");
-    let nobody = Ipv4Addr::new(10, 42, 2, 99);
-    one.network.set_services(service(&[nobody], Protocol::Tcp, None, false)).await.unwrap();
+    let nobody = IpAddr::from([10, 42, 2, 99]);
+    one.network.set_services(service(&[nobody], Protocol::Tcp, None, None)).await.unwrap();
     ask_from(&a.namespace, 40_000, (SERVICE, 80)).unwrap_err();
-    one.network.set_services(service(&[b.ip], Protocol::Tcp, None, false)).await.unwrap();
+    one.network.set_services(service(&[b.ip], Protocol::Tcp, None, None)).await.unwrap();
     let begun = Instant::now();
     let answer = loop {
         match ask_from(&a.namespace, 40_000, (SERVICE, 80)) {
@@ -239,7 +257,7 @@ async fn udp_follows_its_endpoints_and_dns_stays_here() {
     let [one, two] = two_nodes("udp", Overlay::Auto).await;
     let (a, b, c) =
         (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await, pod(&one, "pod-c", vec![]).await);
-    let echo = |namespace: &File, at: (Ipv4Addr, u16), name: &'static str| {
+    let echo = |namespace: &File, at: (IpAddr, u16), name: &'static str| {
         let socket = netns::inside_file(namespace, || UdpSocket::bind(at).unwrap()).unwrap();
         std::thread::spawn(move || {
             let mut buffer = [0; 64];
@@ -252,22 +270,22 @@ async fn udp_follows_its_endpoints_and_dns_stays_here() {
     echo(&c.namespace, (c.ip, 8080), "c");
     let client = netns::inside_file(&a.namespace, || UdpSocket::bind("0.0.0.0:0").unwrap()).unwrap();
     client.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
-    let say = |to: (Ipv4Addr, u16)| {
+    let say = |to: (IpAddr, u16)| {
         let mut buffer = [0; 64];
         client.send_to(b"x", SocketAddr::from(to)).unwrap();
         let (length, from) = client.recv_from(&mut buffer).unwrap();
         assert_eq!(from, SocketAddr::from(to), "the answer comes from whom was asked");
         String::from_utf8_lossy(&buffer[..length]).into_owned()
     };
-    one.network.set_services(service(&[b.ip], Protocol::Udp, None, false)).await.unwrap();
+    one.network.set_services(service(&[b.ip], Protocol::Udp, None, None)).await.unwrap();
     assert_eq!(say((SERVICE, 80)), "b");
-    one.network.set_services(service(&[c.ip], Protocol::Udp, None, false)).await.unwrap();
+    one.network.set_services(service(&[c.ip], Protocol::Udp, None, None)).await.unwrap();
     assert_eq!(say((SERVICE, 80)), "c", "the flow to the old endpoint is forgotten");
-    let dns = Ipv4Addr::new(10, 43, 0, 10);
+    let dns = IpAddr::from([10, 43, 0, 10]);
     echo(&one.namespace, (dns, 53), "dns");
     assert_eq!(say((dns, 53)), "dns");
     // Also as a Service (kube-dns) that has no endpoints, for which others are refused.
-    let mut named = service(&[c.ip], Protocol::Udp, None, false);
+    let mut named = service(&[c.ip], Protocol::Udp, None, None);
     let key =
         PortKey { namespace: "kube-system".into(), service: "kube-dns".into(), protocol: Protocol::Udp, port: 53 };
     named.insert(key, ServicePort { cluster_ips: vec![dns], ..Default::default() });

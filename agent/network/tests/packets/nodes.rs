@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, AsRawFd};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use skiff_netlink::netns;
 use skiff_netlink::route::{Address, End, Rt};
 use skiff_network::policies::state::{Isolation, Policies};
-use skiff_network::{Config, HostPort, Network, Overlay, Peer};
+use skiff_network::{Config, HostPort, Network, Overlay, Peer, Ranges, Wishes};
 
 /// Whether this process may make namespaces; when not, says so, and in CI fails.
 pub fn may_run(name: &str) -> bool {
@@ -26,7 +26,7 @@ pub fn may_run(name: &str) -> bool {
 pub struct Node {
     pub namespace: File,
     pub network: Network,
-    pub ip: Ipv4Addr,
+    pub ip: IpAddr,
     _state: StateDir,
 }
 
@@ -42,15 +42,28 @@ fn state_dir(test: &str, node: u8) -> PathBuf {
     std::env::temp_dir().join(format!("skiff-network-{}-{test}-{node}", std::process::id()))
 }
 
+/// Addresses of node `n`, for `4` and `6` in `families`, in that order.
+fn node_ips(families: &str, n: u8) -> Vec<IpAddr> {
+    let of = |family| if family == '4' { format!("172.31.9.{n}") } else { format!("fd31::{n}") };
+    families.chars().map(|family| of(family).parse().unwrap()).collect()
+}
+
+fn ranges(families: &str, n: u8) -> Vec<Ranges> {
+    let of = |family| match family {
+        '4' => [&format!("10.42.{n}.0/24"), "10.42.0.0/16", "10.43.0.0/16"].map(|text| text.parse().unwrap()),
+        _ => [&format!("fd42:0:0:{n}::/64"), "fd42::/56", "fd43::/112"].map(|text| text.parse().unwrap()),
+    };
+    families.chars().map(of).map(|[pods, cluster, services]| Ranges { pods, cluster, services }).collect()
+}
+
+/// With both families, IPv4 first.
 pub fn config(test: &str, n: u8, overlay: Overlay) -> Config {
     Config {
         node: format!("n{n}"),
-        pod_cidr: format!("10.42.{n}.0/24").parse().unwrap(),
-        cluster_cidr: "10.42.0.0/16".parse().unwrap(),
-        service_cidr: "10.43.0.0/16".parse().unwrap(),
-        node_ip: Ipv4Addr::new(172, 31, 9, n),
+        ranges: ranges("46", n),
+        node_ips: node_ips("46", n),
         mtu: None,
-        dns_ip: Some(Ipv4Addr::new(10, 43, 0, 10)),
+        dns_ip: Some(IpAddr::from([10, 43, 0, 10])),
         state_dir: state_dir(test, n),
         overlay,
     }
@@ -58,6 +71,11 @@ pub fn config(test: &str, n: u8, overlay: Overlay) -> Config {
 
 /// Two nodes on one wire, each knowing the other.
 pub async fn two_nodes(test: &str, overlay: Overlay) -> [Node; 2] {
+    of_families(test, overlay, "46", "46").await
+}
+
+/// The same, where the machines and their pods have these families.
+pub async fn of_families(test: &str, overlay: Overlay, machines: &str, pods: &str) -> [Node; 2] {
     let spaces = [netns::create().unwrap(), netns::create().unwrap()];
     netns::inside_file(&spaces[0], || {
         let one = End { name: "up0", mac: None, namespace: None };
@@ -67,13 +85,17 @@ pub async fn two_nodes(test: &str, overlay: Overlay) -> [Node; 2] {
     .unwrap();
     let mut nodes = Vec::new();
     for (n, namespace) in (1u8..).zip(spaces) {
-        let ip = Ipv4Addr::new(172, 31, 9, n);
-        let config = config(test, n, overlay);
+        let config = Config { node_ips: node_ips(machines, n), ranges: ranges(pods, n), ..config(test, n, overlay) };
+        let first = config.ranges[0].pods;
+        let ip = config.node_ips.iter().copied().find(|ip| first.is_of_family(*ip)).or(first.nth(1)).unwrap();
         let network = netns::inside_file(&namespace, || {
             let mut rt = Rt::open().unwrap();
             let index = rt.link("up0").unwrap().unwrap().index;
+            netns::set_parameter("net/ipv6/conf/up0/accept_dad", "0").unwrap();
             rt.set_up(index).unwrap();
-            rt.add_address(Address { index, ip, prefix: 24, scope: 0 }).unwrap();
+            for ip in &config.node_ips {
+                rt.add_address(Address { index, ip: *ip, prefix: 24, scope: 0 }).unwrap();
+            }
             Network::start(config).unwrap()
         })
         .unwrap();
@@ -82,19 +104,25 @@ pub async fn two_nodes(test: &str, overlay: Overlay) -> [Node; 2] {
     let peers: Vec<_> = (1u8..=2)
         .map(|n| Peer {
             name: format!("n{n}"),
-            node_ip: Ipv4Addr::new(172, 31, 9, n),
-            pod_cidr: format!("10.42.{n}.0/24").parse().unwrap(),
+            node_ips: node_ips(machines, n),
+            pod_cidrs: ranges(pods, n).iter().map(|ranges| ranges.pods).collect(),
         })
         .collect();
     for node in &nodes {
         node.network.set_nodes(peers.clone()).await.unwrap();
+    }
+    // A link that has just come up takes a moment to speak IPv6.
+    let faults =
+        async || nodes[0].network.probe().await.unwrap().into_iter().filter_map(|way| way.fault).collect::<Vec<_>>();
+    if !faults().await.is_empty() {
+        assert_eq!(faults().await, Vec::<String>::new());
     }
     nodes.try_into().unwrap_or_else(|_| panic!("two nodes"))
 }
 
 pub struct TestPod {
     pub namespace: Arc<File>,
-    pub ip: Ipv4Addr,
+    pub ip: IpAddr,
 }
 
 pub fn path_of(file: &File) -> PathBuf {
@@ -110,28 +138,32 @@ pub fn open(uids: &[&str]) -> Policies {
 
 /// A pod that is not isolated; neither are the others of its node.
 pub async fn pod(node: &Node, uid: &str, host_ports: Vec<HostPort>) -> TestPod {
+    wishing(node, uid, Wishes { host_ports, ..Wishes::default() }).await
+}
+
+pub async fn wishing(node: &Node, uid: &str, wishes: Wishes) -> TestPod {
     let others = node.network.pods();
     let all: Vec<_> = others.iter().map(|pod| pod.uid.as_str()).chain([uid]).collect();
     node.network.set_policies(open(&all)).await.unwrap();
     let namespace = netns::create().unwrap();
-    let ip = node.network.attach(uid, &path_of(&namespace), host_ports).await.unwrap();
+    let ip = node.network.attach(uid, &path_of(&namespace), wishes).await.unwrap()[0];
     TestPod { namespace: Arc::new(namespace), ip }
 }
 
 /// A server that answers each connection with its name and whom it sees, until the process ends.
 pub fn serve(namespace: &File, port: u16, name: &str) {
-    let listener = netns::inside_file(namespace, || TcpListener::bind(("0.0.0.0", port)).unwrap()).unwrap();
+    let listener = netns::inside_file(namespace, || TcpListener::bind(("::", port)).unwrap()).unwrap();
     let name = name.to_owned();
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let mut stream = stream;
-            let peer = stream.peer_addr().unwrap().ip();
+            let peer = stream.peer_addr().unwrap().ip().to_canonical();
             let _ = write!(stream, "{name} {peer}");
         }
     });
 }
 
-pub fn ask(namespace: &File, to: (Ipv4Addr, u16)) -> std::io::Result<String> {
+pub fn ask(namespace: &File, to: (IpAddr, u16)) -> std::io::Result<String> {
     netns::inside_file(namespace, || {
         let mut stream = TcpStream::connect_timeout(&SocketAddr::from(to), Duration::from_secs(2))?;
         stream.set_read_timeout(Some(Duration::from_secs(2)))?;

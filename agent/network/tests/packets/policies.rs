@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{Read as _, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,11 +19,11 @@ use crate::{SERVICE, service};
 /// What is dropped is not answered; what passes here is answered within a millisecond or some.
 const UNANSWERED: Duration = Duration::from_millis(300);
 
-fn tcp(from: &File, to: (Ipv4Addr, u16)) -> bool {
+pub fn tcp(from: &File, to: (IpAddr, u16)) -> bool {
     netns::inside_file(from, || TcpStream::connect_timeout(&SocketAddr::from(to), UNANSWERED).is_ok()).unwrap()
 }
 
-fn udp(from: &File, to: (Ipv4Addr, u16)) -> bool {
+fn udp(from: &File, to: (IpAddr, u16)) -> bool {
     netns::inside_file(from, || {
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
         socket.set_read_timeout(Some(UNANSWERED)).unwrap();
@@ -42,16 +42,16 @@ fn echo(namespace: &File, port: u16) {
     });
 }
 
-fn allowed(lines: &[(Peers, Ports)]) -> Option<Arc<Allowed>> {
+pub fn allowed(lines: &[(Peers, Ports)]) -> Option<Arc<Allowed>> {
     Allowed::together(lines.iter().cloned().map(|(peers, ports)| Line { peers, ports })).map(Arc::new)
 }
 
-fn group() -> Peers {
+pub fn group() -> Peers {
     Peers::Group("g".into())
 }
 
 /// Everybody is open but `a`, for whom this holds; the group `g` has these members.
-fn policies(isolation: Isolation, members: &[&str]) -> Policies {
+pub fn policies(isolation: Isolation, members: &[&str]) -> Policies {
     let mut policies = open(&["pod-a", "pod-b", "pod-c"]);
     policies.set_pod("pod-a", Some(isolation));
     let members: BTreeSet<Member> = members.iter().map(|text| text.parse().unwrap()).collect();
@@ -72,7 +72,7 @@ async fn what_may_reach_a_pod() {
         echo(&a.namespace, port);
     }
     serve(&b.namespace, 8080, "b");
-    one.network.set_services(service(&[a.ip], Protocol::Tcp, Some(30080), false)).await.unwrap();
+    one.network.set_services(service(&[a.ip], Protocol::Tcp, Some(30080), None)).await.unwrap();
     let hold = async |lines: &[(Peers, Ports)], members: &[&str]| {
         let isolation = Isolation { ingress: allowed(lines), egress: None };
         one.network.set_policies(policies(isolation, members)).await.unwrap();
@@ -133,7 +133,7 @@ async fn where_a_pod_may_go() {
     }
     serve(&one.namespace, 9000, "node");
     serve(&two.namespace, 9000, "node");
-    one.network.set_services(service(&[c.ip], Protocol::Tcp, None, false)).await.unwrap();
+    one.network.set_services(service(&[c.ip], Protocol::Tcp, None, None)).await.unwrap();
     // What was begun goes on.
     let listener = netns::inside_file(&c.namespace, || TcpListener::bind((c.ip, 7000)).unwrap()).unwrap();
     let mut begun = netns::inside_file(&a.namespace, || TcpStream::connect((c.ip, 7000)).unwrap()).unwrap();
@@ -187,7 +187,7 @@ async fn a_pod_sends_by_its_own_address_only() {
         socket
     };
     let at_c = listen(&c);
-    let send = |by: Ipv4Addr, to: &TestPod| {
+    let send = |by: IpAddr, to: &TestPod| {
         netns::inside_file(&b.namespace, || UdpSocket::bind((by, 0)).unwrap().send_to(b"x", (to.ip, 80)).unwrap())
             .unwrap();
     };
@@ -225,7 +225,7 @@ async fn no_door_is_open_before_it_is_known() {
         netns::inside_file(&one.namespace, || Network::start(config("closed", 1, Overlay::Auto)).unwrap()).unwrap();
     assert!(!tcp(&b.namespace, (a.ip, 80)) && tcp(&a.namespace, (b.ip, 80)), "what held goes on");
     let namespace = Arc::new(netns::create().unwrap());
-    let ip = again.attach("pod-c", &path_of(&namespace), vec![]).await.unwrap();
+    let ip = again.attach("pod-c", &path_of(&namespace), Default::default()).await.unwrap()[0];
     serve(&namespace, 80, "c");
     let door = || (tcp(&namespace, (b.ip, 80)), tcp(&b.namespace, (ip, 80)), tcp(&one.namespace, (ip, 80)));
     assert_eq!(door(), (false, false, false));
@@ -263,8 +263,7 @@ async fn a_thousand_rules_and_many_peers() {
     lines.push((group(), Ports::numbers(Protocol::Tcp, 80, 80)));
     let isolation = Isolation { ingress: allowed(&lines), egress: None };
     let mut many = policies(isolation, &[&b.ip.to_string()]);
-    let peers =
-        (0..50_000).map(|n| Member { ip: Ipv4Addr::from_bits(Ipv4Addr::new(10, 50, 0, 0).to_bits() + n), port: 0 });
+    let peers = (0..50_000).map(|n| Member { ip: IpAddr::V4((0x0a32_0000_u32 + n).into()), port: 0 });
     many.change_group("g", &BTreeSet::new(), &peers.collect());
     one.network.set_policies(many.clone()).await.unwrap();
     assert!(tcp(&b.namespace, (a.ip, 80)));

@@ -8,7 +8,7 @@ mod publish;
 mod resize;
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ pub struct Input {
 
 /// What comes back from a pod's tasks.
 enum Event {
-    Sandbox(Result<(RuntimePod, Option<Ipv4Addr>), prepare::SandboxError>),
+    Sandbox(Result<(RuntimePod, Option<Vec<IpAddr>>), prepare::SandboxError>),
     TornDown,
     Files {
         first: bool,

@@ -106,9 +106,9 @@ impl Actor {
             Event::Sandbox(Ok((made, ip))) => {
                 self.set_made(made);
                 self.sandbox_backoff = Backoff::default();
-                let ip = ip.map(|ip| ip.to_string());
+                let ip = ip.map(|all| all.iter().map(ToString::to_string).collect::<Vec<_>>().join(","));
                 self.observed.sandbox = Sandbox::Ready { ip: ip.clone() };
-                let host = self.ctx.config.host_ips.first().cloned();
+                let host = self.ctx.host_ips();
                 self.observed.ip = ip;
                 self.observed.shown_ip = self.observed.ip.clone().or(host);
             }

@@ -16,6 +16,7 @@ pub struct Observed {
     /// Namespaces and network.
     pub sandbox: Sandbox,
     /// Address in the pod network; none without a sandbox or with the host's network.
+    /// With both families they are two, with a comma between, as `status.podIPs` of the downward API has them.
     pub ip: Option<String>,
     /// Address that the status shows, also after the end.
     pub shown_ip: Option<String>,

@@ -180,6 +180,7 @@ async fn http(
     let stream = connect(target, host, port).await?;
     let scheme = if tls { "https" } else { "http" };
     let name = if host.is_empty() { target.ip.to_string() } else { host.to_owned() };
+    let name = if name.contains(':') { format!("[{name}]") } else { name };
     let mut request = Request::get(path).header("Accept", "*/*").header("Connection", "close");
     if !headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("user-agent")) {
         request = request.header("User-Agent", "kube-probe/1.36");

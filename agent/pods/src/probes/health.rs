@@ -21,7 +21,7 @@ pub async fn check(stream: TcpStream, ip: IpAddr, port: u16, service: &str) -> R
         .await
         .map_err(|error| fail(error.to_string()))?;
     let driver = AbortOnDrop(Mutex::new(Some(tokio::spawn(connection))));
-    let request = Request::post(format!("http://{ip}:{port}/grpc.health.v1.Health/Check"))
+    let request = Request::post(format!("http://{}/grpc.health.v1.Health/Check", std::net::SocketAddr::new(ip, port)))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .header("user-agent", "kube-probe/1.36")

@@ -1,6 +1,7 @@
 //! What a pod's object asks for, as the runtime takes it.
 
 pub mod admit;
+pub mod bandwidth;
 pub mod critical;
 pub mod env;
 pub mod ephemeral;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub async fn sandbox(
     ctx: &Context,
     pod: &Pod,
     paths: &PodPaths,
-) -> Result<(RuntimePod, Option<Ipv4Addr>), SandboxError> {
+) -> Result<(RuntimePod, Option<Vec<IpAddr>>), SandboxError> {
     let fail = |why: String| ("FailedCreatePodSandBox", format!("Failed to create pod sandbox: {why}"));
     pod.spec.as_ref().map_or(Ok(()), admit::unsupported).map_err(fail)?;
     let level = ctx.now();
@@ -70,9 +70,9 @@ pub async fn clear(ctx: &Context, pod: &Pod) {
 }
 
 /// Wires a pod; once more after the agent came back, which must not hurt.
-pub async fn attach(ctx: &Context, pod: &Pod, made: &RuntimePod) -> Result<Ipv4Addr, String> {
+pub async fn attach(ctx: &Context, pod: &Pod, made: &RuntimePod) -> Result<Vec<IpAddr>, String> {
     let netns = made.netns_path().map_err(|error| error.to_string())?;
-    ctx.deps.network.attach(identity(pod), netns, host_ports(pod)).await
+    ctx.deps.network.attach(identity(pod), netns, host_ports(pod), crate::spec::bandwidth::of(pod)?).await
 }
 
 /// Removes processes, namespaces and wires.

@@ -163,7 +163,7 @@ impl Starter {
     async fn run(&self, container: &Container, attempt: u32, image: &EnsuredImage) -> Result<Started, StartError> {
         let config = &self.ctx.config;
         admit::unsupported_container(&self.pod, container).map_err(StartError::Unsupported)?;
-        let situation = self.ctx.situation(self.ip.as_deref().or(self.host_ip()));
+        let situation = self.ctx.situation(self.ip.clone().or(self.ctx.host_ips()).as_deref());
         let env = environment(&self.pod, container, &self.ctx.now(), &situation, config.capacity)
             .map_err(StartError::Config)?;
         let (own, now) = (self.paths.volumes(), self.ctx.now());
@@ -238,10 +238,6 @@ impl Starter {
         if wanted { Ok(()) } else { Err(StartError::Cancelled) }
     }
 
-    fn host_ip(&self) -> Option<&str> {
-        self.ctx.config.host_ips.first().map(String::as_str)
-    }
-
     /// Where probes and hooks find the container.
     pub fn target(&self, container: &Container, attempt: u32) -> Target {
         target(&self.ctx, &self.made, &container.name, attempt, self.ip.as_deref())
@@ -276,7 +272,10 @@ impl Starter {
 /// Where probes and hooks find a container.
 pub fn target(ctx: &Context, made: &RuntimePod, name: &str, attempt: u32, ip: Option<&str>) -> Target {
     let host = ctx.config.host_ips.first().map(String::as_str);
-    let address = ip.or(host).and_then(|ip| ip.parse().ok()).unwrap_or(std::net::IpAddr::from([127, 0, 0, 1]));
+    let address = ip
+        .or(host)
+        .and_then(|all| all.split(',').next()?.parse().ok())
+        .unwrap_or(std::net::IpAddr::from([127, 0, 0, 1]));
     let netns = ip.and_then(|_| made.netns_path().ok());
     Target { pod: made.clone(), container_id: container_id(name, attempt), ip: address, netns }
 }

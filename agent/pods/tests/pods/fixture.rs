@@ -1,7 +1,7 @@
 //! A node in a directory: a runtime with one image, a network that is only loopback, and the pods' manager.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -56,9 +56,15 @@ struct Loopback {
 pub const UNLUCKY: &str = "unlucky";
 
 impl PodNetwork for Loopback {
-    fn attach(&self, pod: PodIdentity, _: PathBuf, _: Vec<HostPort>) -> BoxFuture<'static, Result<Ipv4Addr, String>> {
+    fn attach(
+        &self,
+        pod: PodIdentity,
+        _: PathBuf,
+        _: Vec<HostPort>,
+        _: [Option<u64>; 2],
+    ) -> BoxFuture<'static, Result<Vec<IpAddr>, String>> {
         assert!(pod.name != UNLUCKY || self.panicked.swap(true, Ordering::Relaxed), "a bug for the test");
-        async { Ok(Ipv4Addr::new(127, 0, 0, 9)) }.boxed()
+        async { Ok(vec![IpAddr::from([127, 0, 0, 9])]) }.boxed()
     }
 
     fn detach(&self, _: String) -> BoxFuture<'static, Result<(), String>> {

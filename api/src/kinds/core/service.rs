@@ -40,14 +40,6 @@ impl Rules for Service {
         validate::service::service(errs, object);
     }
 
-    /// What the cluster is not configured for is told only about a service that is valid otherwise.
-    fn validate_new(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        self.validate(errs, object);
-        if errs.is_empty() {
-            validate::service::families(errs, object);
-        }
-    }
-
     fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
         validate::service::update(errs, new, old);
     }

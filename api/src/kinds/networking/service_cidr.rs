@@ -30,12 +30,4 @@ impl Rules for ServiceCidr {
         let ranges = meta::list_at(obj, &["spec", "cidrs"]).iter().filter_map(Value::as_str).map(String::from);
         vec![joined(ranges).into(), age(obj, now)]
     }
-
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
-        if meta::list_at(object, &["spec", "cidrs"]).iter().any(|range| range.as_str().is_some_and(|r| r.contains(':')))
-        {
-            let text = "spec.cidrs: the cluster has IPv4 only, so that no Service gets an IPv6 address";
-            warnings::idle::on_own_path(out, subresource, text);
-        }
-    }
 }

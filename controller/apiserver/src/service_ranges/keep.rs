@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use skiff_api::kinds::{self, Kind};
 use skiff_api::meta;
 use skiff_api::status::Status;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -38,8 +38,8 @@ pub async fn ensure(client: &Client) -> Result<(), Status> {
     if client.find(&kind, "", OWN).await?.is_some() {
         return Ok(());
     }
-    let range = client.state.config.service_cidr.to_string();
-    let object = json!({"metadata": {"name": OWN, "finalizers": [FINALIZER]}, "spec": {"cidrs": [range]}});
+    let ranges: Vec<_> = client.state.config.service_cidrs().iter().map(ToString::to_string).collect();
+    let object = json!({"metadata": {"name": OWN, "finalizers": [FINALIZER]}, "spec": {"cidrs": ranges}});
     let mut made = match client.create(&kind, "", object).await {
         Err(status) if status.reason == "AlreadyExists" => return Ok(()),
         made => made?,
@@ -86,7 +86,7 @@ pub async fn keep(client: Client, ranges: ServiceRanges) {
 async fn tend(client: &Client) -> Result<bool, Status> {
     ensure(client).await?;
     let (kind, there) = (kind(GROUP, "servicecidrs")?, all(client, GROUP, "servicecidrs").await?);
-    let taken: Vec<Ipv4Addr> = match there.iter().any(meta::is_being_deleted) {
+    let taken: Vec<IpAddr> = match there.iter().any(meta::is_being_deleted) {
         true => {
             let addresses = all(client, GROUP, "ipaddresses").await?;
             let ours =

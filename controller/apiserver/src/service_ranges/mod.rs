@@ -19,7 +19,7 @@ const GROUP: &str = "networking.k8s.io";
 const OWN: &str = "kubernetes";
 const READY: &str = "Ready";
 
-/// The IPv4 ranges of a ServiceCIDR; one that cannot be read gives no address.
+/// The ranges of a ServiceCIDR; one that cannot be read gives no address.
 fn ranges(object: &Value) -> Vec<Cidr> {
     let texts = meta::list_at(object, &["spec", "cidrs"]).iter().filter_map(Value::as_str);
     texts.filter_map(|text| text.parse().ok()).collect()
@@ -47,8 +47,8 @@ impl Index for Table {
 }
 
 /// Each range once.
-fn joined<'t>(own: Option<Cidr>, further: impl Iterator<Item = &'t (Vec<Cidr>, bool)>) -> Vec<Cidr> {
-    let mut all: Vec<Cidr> = own.into_iter().collect();
+fn joined<'t>(own: &[Cidr], further: impl Iterator<Item = &'t (Vec<Cidr>, bool)>) -> Vec<Cidr> {
+    let mut all: Vec<Cidr> = own.to_vec();
     for range in further.flat_map(|(ranges, _)| ranges) {
         if !all.contains(range) {
             all.push(*range);
@@ -58,13 +58,13 @@ fn joined<'t>(own: Option<Cidr>, further: impl Iterator<Item = &'t (Vec<Cidr>, b
 }
 
 impl Table {
-    fn now(&self, own: Cidr) -> Vec<Cidr> {
-        let own = self.0.get(OWN).is_none_or(|(_, gives)| *gives).then_some(own);
+    fn now(&self, own: &[Cidr]) -> Vec<Cidr> {
+        let own = if self.0.get(OWN).is_none_or(|(_, gives)| *gives) { own } else { &[] };
         joined(own, self.0.values().filter(|(_, gives)| *gives))
     }
 
-    fn known(&self, own: Cidr) -> Vec<Cidr> {
-        joined(Some(own), self.0.values())
+    fn known(&self, own: &[Cidr]) -> Vec<Cidr> {
+        joined(own, self.0.values())
     }
 }
 
@@ -79,18 +79,18 @@ impl ServiceRanges {
     }
 
     /// Those that addresses are given out of now; `own` is the server's.
-    pub fn now(&self, own: Cidr) -> Vec<Cidr> {
+    pub fn now(&self, own: &[Cidr]) -> Vec<Cidr> {
         self.0.with(|table| table.now(own))
     }
 
     /// The same, with every change that was acknowledged before the call, on whichever server.
-    pub async fn fresh(&self, own: Cidr, store: &Objects) -> Result<Vec<Cidr>, Status> {
+    pub async fn fresh(&self, own: &[Cidr], store: &Objects) -> Result<Vec<Cidr>, Status> {
         self.0.reach(store).await?;
         Ok(self.now(own))
     }
 
     /// Those that Services may have addresses of: also ranges that end, or are not ready yet.
-    pub fn known(&self, own: Cidr) -> Vec<Cidr> {
+    pub fn known(&self, own: &[Cidr]) -> Vec<Cidr> {
         self.0.with(|table| table.known(own))
     }
 }
@@ -108,10 +108,10 @@ mod tests {
             for (name, object) in objects {
                 table.take(name, Some(object.to_string().as_bytes()));
             }
-            let found: Vec<String> = table.now(own).iter().map(ToString::to_string).collect();
+            let found: Vec<String> = table.now(&[own]).iter().map(ToString::to_string).collect();
             assert_eq!(found, expect, "{objects:?}");
-            assert!(expect.iter().all(|range| table.known(own).contains(&range.parse().unwrap())), "{objects:?}");
-            assert_eq!(table.known(own).len(), 1 + objects.iter().filter(|(name, _)| *name != OWN).count());
+            assert!(expect.iter().all(|range| table.known(&[own]).contains(&range.parse().unwrap())), "{objects:?}");
+            assert_eq!(table.known(&[own]).len(), 1 + objects.iter().filter(|(name, _)| *name != OWN).count());
         };
         let range = |cidrs: &[&str], ready: &str, metadata: Value| json!({"metadata": metadata, "spec": {"cidrs": cidrs}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
         let (yes, ends) = (json!({}), json!({"deletionTimestamp": "2026-01-02T03:04:05Z"}));

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_api::meta;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 /// Keeps a ServiceCIDR until none of its addresses is left alone.
 pub const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
@@ -40,7 +40,7 @@ fn say(object: &Value, status: &str, reason: &str, message: &str, now: Timestamp
 }
 
 /// What to do about one of `all`; `taken` are the addresses that Services have.
-pub fn step(object: &Value, all: &[Value], taken: &[Ipv4Addr], now: Timestamp) -> Step {
+pub fn step(object: &Value, all: &[Value], taken: &[IpAddr], now: Timestamp) -> Step {
     let holds = meta::finalizers(object).contains(&FINALIZER);
     let Some(since) = meta::deletion_timestamp(object) else {
         if !holds {
@@ -56,7 +56,7 @@ pub fn step(object: &Value, all: &[Value], taken: &[Ipv4Addr], now: Timestamp) -
     }
     let others = all.iter().filter(|other| meta::name(other) != meta::name(object) && !meta::is_being_deleted(other));
     let others: Vec<Cidr> = others.flat_map(ranges).collect();
-    let has = |all: &[Cidr], address: Ipv4Addr| all.iter().any(|range| range.offset(address).is_some());
+    let has = |all: &[Cidr], address: IpAddr| all.iter().any(|range| range.offset(address).is_some());
     let own = ranges(object);
     if taken.iter().any(|address| has(&own, *address) && !has(&others, *address)) {
         let message =
@@ -73,7 +73,7 @@ pub fn step(object: &Value, all: &[Value], taken: &[Ipv4Addr], now: Timestamp) -
 pub fn misfits(services: &[Value], addresses: &[Value], managed: &str) -> (Vec<(String, Value)>, Vec<String>) {
     let of = |service: &Value| {
         let ips = meta::list_at(service, &["spec", "clusterIPs"]).iter().filter_map(Value::as_str);
-        ips.filter(|ip| ip.parse::<Ipv4Addr>().is_ok()).map(String::from).collect::<Vec<_>>()
+        ips.filter_map(|ip| Some(ip.parse::<IpAddr>().ok()?.to_string())).collect::<Vec<_>>()
     };
     let held: BTreeMap<String, &Value> =
         services.iter().flat_map(|service| of(service).into_iter().map(move |ip| (ip, service))).collect();
@@ -106,7 +106,7 @@ mod tests {
             object
         };
         let check = |object: &Value, others: &[Value], taken: &[&str], expect: &str| {
-            let taken: Vec<Ipv4Addr> = taken.iter().map(|ip| ip.parse().unwrap()).collect();
+            let taken: Vec<IpAddr> = taken.iter().map(|ip| ip.parse().unwrap()).collect();
             let all: Vec<Value> = others.iter().chain([object]).cloned().collect();
             let found = match step(object, &all, &taken, now) {
                 Step::Say(condition) => format!("say {}", condition["status"].as_str().unwrap()),

@@ -144,7 +144,7 @@ async fn pod(state: &State, call: &Call, named: &Named<'_>) -> Result<Door, Stat
     let address = address.filter(is_global).ok_or_else(|| Status::bad_request("address not allowed"))?;
     let port = pod_port(&pod, named)?;
     let place = Place::Pod { namespace: call.namespace().into(), name: named.name.into(), port };
-    Ok(Door { place, is_secure: named.is_secure, host: format!("{address}:{port}") })
+    Ok(Door { place, is_secure: named.is_secure, host: std::net::SocketAddr::new(address, port).to_string() })
 }
 
 /// What the node's agent answers, as a kubelet; or another port of the machine.
@@ -162,7 +162,7 @@ async fn node(state: &State, call: &Call, named: &Named<'_>) -> Result<Door, Sta
     let port = named.port.parse::<u16>().ok().filter(|port| *port != 0);
     let port = port.ok_or_else(|| relay::unreachable(format!("{:?} is not a port of a node", named.port)))?;
     let place = Place::Address { host: address.to_string(), port };
-    Ok(Door { place, is_secure: named.is_secure, host: format!("{address}:{port}") })
+    Ok(Door { place, is_secure: named.is_secure, host: std::net::SocketAddr::new(address, port).to_string() })
 }
 
 /// Whether the address can be a pod's (Go's `IsGlobalUnicast`): nobody reaches a server's own loopback through a status that they wrote.

@@ -117,6 +117,7 @@ async fn prepare(state: &State, call: &mut Call, object: &mut Value, is_asked: b
     if !errors.is_empty() {
         return Err(Status::invalid(&kind.group, &kind.kind, meta::name(object), &errors));
     }
+    crate::families::settle(&state.config, call, object, None)?;
     let mut admission = Admission { state, call, operation: Operation::Create, old: None };
     admission.validate(object).await?;
     if !is_asked {

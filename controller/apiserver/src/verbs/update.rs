@@ -182,6 +182,7 @@ async fn attempt_change(
     if !errors.is_empty() {
         return Err(Status::invalid(&kind.group, &kind.kind, meta::name(old), &errors));
     }
+    crate::families::settle(&state.config, call, &mut new, Some(old))?;
     let mut admission = Admission { state, call, operation: Operation::Update, old: Some(old) };
     admission.validate(&new).await?;
     admission.ask(&new).await?;

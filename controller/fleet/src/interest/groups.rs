@@ -186,14 +186,13 @@ fn means(view: &View, selection: &Selection, key: &Key, pod: &Pod) -> bool {
 /// Where a pod is reached: its address, or, for a port by name, each `address:port` at which it has that. Who is in its node's network is that node, and who has ended
 /// is nowhere: another may have the address.
 fn addresses(selection: &Selection, pod: &Pod) -> Vec<String> {
-    let Some(ip) = pod.ip.as_deref().filter(|_| !pod.spec.host_network && !pod.is_finished()) else {
-        return Vec::new();
-    };
-    let Some((protocol, name)) = &selection.port else { return vec![ip.to_owned()] };
+    let ips = pod.ips().filter(|_| !pod.spec.host_network && !pod.is_finished());
+    let Some((protocol, name)) = &selection.port else { return ips.map(str::to_owned).collect() };
     let beside = pod.spec.init_containers.iter().filter(|c| c.restart_policy.as_deref() == Some("Always"));
     let ports = pod.spec.containers.iter().chain(beside).flat_map(|container| &container.ports);
     let called = ports.filter(|port| {
         port.name.as_ref() == Some(name) && port.protocol.as_deref().unwrap_or("TCP") == protocol.as_str()
     });
-    called.map(|port| format!("{ip}:{}", port.container_port)).collect()
+    let at = |ip: &str, port: i32| if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") };
+    called.flat_map(|port| ips.clone().map(move |ip| at(ip, port.container_port))).collect()
 }

@@ -104,7 +104,7 @@ fn isolates(policy: &NetworkPolicy, pod: &Pod) -> bool {
 
 /// Whether nothing changed by which policies go. Most changes are of a pod's conditions.
 fn is_same(before: &Pod, now: &Pod) -> bool {
-    let place = |pod: &Pod| (pod.node.clone(), pod.ip.clone(), pod.is_finished());
+    let place = |pod: &Pod| (pod.node.clone(), pod.ip.clone(), pod.second_ip.clone(), pod.is_finished());
     place(before) == place(now) && before.labels == now.labels && before.spec == now.spec
 }
 

@@ -40,11 +40,14 @@ pub fn reads(pod: &[u8]) -> Reads {
 /// where it is: with thousands of nodes, each change that all of them hear of is a load.
 pub fn neighbour(identity: &Identity, node: &Node) -> Option<Arc<Encoded>> {
     let addresses = node.status.as_ref()?.addresses.as_ref().filter(|addresses| !addresses.is_empty())?;
-    let part = json!({
+    let mut part = json!({
         "metadata": {"name": identity.key.name},
         "spec": {"podCIDR": node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_ref())},
         "status": {"addresses": addresses},
     });
+    if let Some(both) = node.spec.as_ref().and_then(|spec| spec.pod_cidrs.as_ref()).filter(|all| all.len() > 1) {
+        part["spec"]["podCIDRs"] = json!(both);
+    }
     Some(shown("nodes", identity, part.to_string().into()))
 }
 

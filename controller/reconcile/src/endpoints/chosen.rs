@@ -9,12 +9,14 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ObjectReference, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use skiff_api::bug;
-use skiff_view::Pod;
+use skiff_view::{Key, Pod};
 use std::sync::Arc;
 
 /// A pod behind a Service, and what is said of it.
 pub(super) struct Chosen {
     pub pod: Arc<Pod>,
+    /// Its node's.
+    pub zone: Option<String>,
     pub ready: bool,
     pub serving: bool,
     pub terminating: bool,
@@ -40,9 +42,19 @@ pub(super) fn choose(c: &Context<'_>, service: &Service) -> Vec<Chosen> {
                 || (pod.is_ready() && !lost(&pod))
                 || (keep_silenced && silenced(&pod));
             let terminating = pod.is_deleting() && !bug!("ending_pods_are_endpoints");
-            Chosen { ready: publish_all || (serving && !terminating), serving, terminating, pod }
+            let node = pod.node.as_deref().and_then(|name| c.view.nodes.get(&Key::new("", name)));
+            let zone = node.and_then(|node| node.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone").cloned());
+            Chosen { zone, ready: publish_all || (serving && !terminating), serving, terminating, pod }
         })
         .collect()
+}
+
+/// The families of a Service's endpoints; never none.
+pub(super) fn families(service: &Service) -> Vec<&'static str> {
+    match service.spec.as_ref().and_then(|spec| spec.ip_families.as_deref()) {
+        None | Some([]) => vec!["IPv4"],
+        Some(all) => all.iter().map(|family| if family == "IPv6" { "IPv6" } else { "IPv4" }).collect(),
+    }
 }
 
 /// The port number that a Service's port means on one pod.

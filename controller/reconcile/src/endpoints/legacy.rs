@@ -1,6 +1,6 @@
 //! The older Endpoints, which hold all of a Service's addresses in one object.
 
-use super::chosen::{Chosen, Ports, changed_at, hostname, made_at, ports_of, reference};
+use super::chosen::{Chosen, Ports, changed_at, families, hostname, made_at, ports_of, reference};
 use super::{LEGACY_MANAGED_BY, legacy, set_trigger};
 use crate::action::{Action, Context, Plan, value};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
@@ -15,9 +15,11 @@ pub(super) fn is_ours(endpoints: &Packed<Endpoints>) -> bool {
 /// All addresses, those with equal ports together.
 fn subsets_for(service: &Service, chosen: &[Chosen]) -> Option<Vec<EndpointSubset>> {
     let mut groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
+    let first = families(service)[0];
     for one in chosen.iter().filter(|o| !o.terminating) {
+        let Some(ip) = one.pod.ip_of(first) else { continue };
         let address = EndpointAddress {
-            ip: one.pod.ip.as_deref().unwrap_or_default().to_owned(),
+            ip: ip.to_owned(),
             hostname: hostname(service, &one.pod),
             node_name: one.pod.node.as_deref().map(str::to_owned),
             target_ref: Some(reference(&one.pod)),

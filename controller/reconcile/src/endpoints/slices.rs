@@ -1,6 +1,6 @@
 //! EndpointSlices: pods with equal ports, a hundred to a slice.
 
-use super::chosen::{Chosen, Ports, changed_at, hostname, made_at, ports_of, reference};
+use super::chosen::{Chosen, Ports, changed_at, families, hostname, made_at, ports_of, reference};
 use super::{MANAGED_BY, MANAGER, SERVICE_LABEL, delete, set_trigger, slices};
 use crate::action::{Action, Plan, value};
 use crate::owned::owner_reference;
@@ -12,9 +12,10 @@ use std::collections::BTreeMap;
 
 const SLICE_MAX: usize = 100;
 
-fn endpoint(service: &Service, chosen: &Chosen) -> Endpoint {
+fn endpoint(service: &Service, chosen: &Chosen, family: &str) -> Endpoint {
     Endpoint {
-        addresses: chosen.pod.ip.iter().map(|ip| ip.to_string()).collect(),
+        addresses: chosen.pod.ip_of(family).map(str::to_owned).into_iter().collect(),
+        zone: chosen.zone.clone(),
         conditions: Some(EndpointConditions {
             ready: Some(chosen.ready),
             serving: Some(chosen.serving),
@@ -43,9 +44,10 @@ pub(super) struct Family {
     pub trigger: Option<Timestamp>,
 }
 
-pub(super) fn slices_for(service: &Service, chosen: &[Chosen], existing: &[EndpointSlice], plan: &mut Plan) {
+/// What the slices of one family of addresses say.
+fn contents(service: &Service, chosen: &[Chosen], address_type: &'static str) -> Vec<Content> {
     let mut groups: BTreeMap<Ports, Vec<&Chosen>> = BTreeMap::new();
-    for one in chosen {
+    for one in chosen.iter().filter(|one| one.pod.ip_of(address_type).is_some()) {
         groups.entry(ports_of(service, &one.pod)).or_default().push(one);
     }
     let mut wanted: Vec<Content> = Vec::new();
@@ -60,13 +62,19 @@ pub(super) fn slices_for(service: &Service, chosen: &[Chosen], existing: &[Endpo
             })
             .collect();
         for part in members.chunks(SLICE_MAX) {
-            let endpoints = Some(part.iter().map(|one| endpoint(service, one)).collect());
-            wanted.push(Content { address_type: "IPv4", ports: Some(ports.clone()), endpoints });
+            let endpoints = Some(part.iter().map(|one| endpoint(service, one, address_type)).collect());
+            wanted.push(Content { address_type, ports: Some(ports.clone()), endpoints });
         }
     }
     if wanted.is_empty() {
-        wanted.push(Content { address_type: "IPv4", ports: None, endpoints: None });
+        wanted.push(Content { address_type, ports: None, endpoints: None });
     }
+    wanted
+}
+
+pub(super) fn slices_for(service: &Service, chosen: &[Chosen], existing: &[EndpointSlice], plan: &mut Plan) {
+    let families = families(service);
+    let wanted = families.iter().flat_map(|family| contents(service, chosen, family)).collect();
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(SERVICE_LABEL.into(), service.metadata.name.clone().unwrap_or_default());
     labels.insert(MANAGED_BY.into(), MANAGER.into());
@@ -74,7 +82,7 @@ pub(super) fn slices_for(service: &Service, chosen: &[Chosen], existing: &[Endpo
         labels.insert("service.kubernetes.io/headless".into(), String::new());
     }
     let known: Vec<&Endpoint> = existing.iter().flat_map(|s| s.endpoints.iter().flatten()).collect();
-    let news = chosen.iter().filter(|one| !known.contains(&&endpoint(service, one)));
+    let news = chosen.iter().filter(|one| !known.contains(&&endpoint(service, one, families[0])));
     let is_new = existing.is_empty().then(|| made_at(service)).flatten();
     let trigger = news.filter_map(|one| changed_at(&one.pod)).chain(is_new).min();
     let owner = owner_reference("v1", "Service", &service.metadata);

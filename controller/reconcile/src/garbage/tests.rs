@@ -73,7 +73,8 @@ fn planned(view: &View, uid: &str) -> Plan {
         ca: String::new(),
         eviction_grace_ms: 0,
         event_ttl_seconds: 0,
-        cluster_cidr: ([10, 42, 0, 0].into(), 16),
+        balancer_pool: Vec::new(),
+        pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 16)],
     };
     let context = Context {
         view,

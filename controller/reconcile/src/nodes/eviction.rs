@@ -177,7 +177,8 @@ mod tests {
             ca: String::new(),
             eviction_grace_ms: GRACE_MS,
             event_ttl_seconds: 3600,
-            cluster_cidr: (std::net::Ipv4Addr::new(10, 42, 0, 0), 16),
+            balancer_pool: Vec::new(),
+            pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 16)],
         };
         let context = Context { view, now, settings: &settings, liveness: &liveness, usage: &Default::default() };
         let plan = crate::nodes::Nodes.plan(&context, &Key::new("", "n0"));
@@ -245,7 +246,8 @@ mod tests {
             ca: String::new(),
             eviction_grace_ms: 0,
             event_ttl_seconds: 0,
-            cluster_cidr: ([10, 42, 0, 0].into(), 25),
+            balancer_pool: Vec::new(),
+            pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 25)],
         };
         let check = |conditions: Value, expect: bool| {
             let mut view = cluster(1, taint.clone(), json!([]), false);
@@ -285,7 +287,8 @@ mod tests {
             ca: String::new(),
             eviction_grace_ms: 0,
             event_ttl_seconds: 0,
-            cluster_cidr: ([10, 42, 0, 0].into(), 25),
+            balancer_pool: Vec::new(),
+            pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 25)],
         };
         let context = Context {
             view: &view,

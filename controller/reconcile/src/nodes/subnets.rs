@@ -1,17 +1,14 @@
 //! Each node's part of the pods' addresses. All are taken from one range, so one plan gives to every node that has none: two plans could give the same.
 
 use super::{TTL, event, name, resource};
-use crate::action::{Action, Context, Plan};
+use crate::action::{Action, Context, Plan, PodRange};
 use crate::{Controller, Reads};
 use k8s_openapi::api::core::v1::Node;
 use skiff_view::{Change, Key, View};
-use std::collections::HashSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 pub(crate) struct Subnets;
 
-/// A node's part of the range: its length as a prefix.
-const LENGTH: u8 = 24;
 /// Nodes that are given to in one plan: those that come meanwhile wait for its writes.
 const NODES_MAX: usize = 500;
 
@@ -40,14 +37,13 @@ impl Controller for Subnets {
         if bare.peek().is_none() || capacity(c) == 0 {
             return plan;
         }
-        let taken: HashSet<&str> = c.view.nodes.values().filter_map(|node| of(node)).collect();
-        let base = u32::from(c.settings.cluster_cidr.0);
-        let all = (0..capacity(c)).map(|n| format!("{}/{LENGTH}", Ipv4Addr::from(base + (n << (32 - LENGTH)))));
-        let mut free = all.filter(|cidr| !taken.contains(&**cidr)).peekable();
+        let mut free: Vec<_> = c.settings.pod_ranges.iter().map(|range| free(*range, c.view).peekable()).collect();
         for node in bare {
-            let next = if skiff_api::bug!("subnets_taken_at_once") { free.peek().cloned() } else { free.next() };
+            let is_stuck = skiff_api::bug!("subnets_taken_at_once");
+            let next: Option<Vec<_>> =
+                free.iter_mut().map(|free| if is_stuck { free.peek().cloned() } else { free.next() }).collect();
             plan.push(match next {
-                Some(cidr) => give(node, &cidr),
+                Some(cidrs) => give(node, &cidrs),
                 None => {
                     let message =
                         "Every part of the cluster's pod range belongs to a node already; widen --cluster-cidr";
@@ -63,9 +59,47 @@ fn of(node: &Node) -> Option<&str> {
     node.spec.as_ref()?.pod_cidr.as_deref()
 }
 
-/// How many nodes the range is for; none where it is narrower than one part.
+/// How many nodes the ranges are for; none where one is narrower than one part.
 fn capacity(c: &Context<'_>) -> u32 {
-    LENGTH.checked_sub(c.settings.cluster_cidr.1).map_or(0, |bits| 1u32.checked_shl(bits.into()).unwrap_or(u32::MAX))
+    c.settings.pod_ranges.iter().map(parts).min().unwrap_or(0)
+}
+
+fn parts(range: &PodRange) -> u32 {
+    range.node_prefix.checked_sub(range.prefix).map_or(0, |bits| 1u32.checked_shl(bits.into()).unwrap_or(u32::MAX))
+}
+
+/// The parts that no node has anything of, in order. Nodes may have parts of another size, from before the operator chose this one.
+fn free(range: PodRange, view: &View) -> impl Iterator<Item = String> + use<> {
+    // The bits of either family stand at the top of a number; a part is called by its prefix.
+    let top = |ip| match ip {
+        IpAddr::V4(ip) => u128::from(ip.to_bits()) << 96,
+        IpAddr::V6(ip) => ip.to_bits(),
+    };
+    let below = 128_u32.saturating_sub(range.node_prefix.into());
+    let span = |text: &String| {
+        let (base, prefix) = text.split_once('/')?;
+        let base = top(base.parse().ok().filter(|base: &IpAddr| base.is_ipv4() == range.base.is_ipv4())?);
+        let rest = u128::MAX.unbounded_shr(prefix.parse().ok()?);
+        Some(((base & !rest).unbounded_shr(below), (base | rest).unbounded_shr(below)))
+    };
+    let specs = view.nodes.values().filter_map(|node| node.spec.as_ref());
+    let mut taken: Vec<_> =
+        specs.flat_map(|spec| spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten())).filter_map(span).collect();
+    let mut next = top(range.base).unbounded_shr(below);
+    let end = next.saturating_add(parts(&range).into());
+    taken.push((end, end));
+    taken.sort_unstable();
+    let gaps = taken.into_iter().flat_map(move |(first, last)| {
+        let gap = next..first.min(end);
+        next = next.max(last.saturating_add(1));
+        gap
+    });
+    gaps.map(move |part| {
+        let bits = part.unbounded_shl(below);
+        let base =
+            if range.base.is_ipv4() { IpAddr::V4(((bits >> 96) as u32).into()) } else { IpAddr::V6(bits.into()) };
+        format!("{base}/{}", range.node_prefix)
+    })
 }
 
 /// Whether the node gets a part soon: until then nothing else is written for it.
@@ -74,8 +108,8 @@ pub(super) fn is_awaited(c: &Context<'_>, node: &Node) -> bool {
 }
 
 /// Nobody else writes this field, and what is written once stays: whatever else is said of the node meanwhile, it holds.
-fn give(node: &Node, cidr: &str) -> Action {
-    let mut patch = serde_json::json!({"spec": {"podCIDR": cidr, "podCIDRs": [cidr]}});
+fn give(node: &Node, cidrs: &[String]) -> Action {
+    let mut patch = serde_json::json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
     if !node.metadata.annotations.as_ref().is_some_and(|a| a.contains_key(TTL)) {
         // One write for all that a new node needs.
         patch["metadata"] = serde_json::json!({"annotations": {TTL: "0"}});
@@ -109,6 +143,20 @@ mod tests {
         is("several at once", &[node("a", None), node("b", None), node("c", Some("10.42.0.0/24"))], &["a 1", "b 2"]);
         let hole = [node("a", Some("10.42.0.0/24")), node("b", Some("10.42.2.0/24")), node("c", None), node("d", None)];
         is("a hole", &hole, &["c 1", "d 3"]);
+        is(
+            "parts of other sizes",
+            &[node("a", Some("10.42.0.0/23")), node("b", Some("10.42.2.128/25")), node("c", None)],
+            &["c 3"],
+        );
+    }
+
+    #[test]
+    fn a_node_gets_a_part_of_each_family() {
+        let mut world = World::of([node("a", Some("fd42::/64")), node("b", None)]);
+        world.settings.pod_ranges[0].node_prefix = 22;
+        world.settings.pod_ranges.insert(0, PodRange { base: "fd42::".parse().unwrap(), prefix: 56, node_prefix: 64 });
+        let line = r#"patch nodes b spec.podCIDR=fd42:0:0:1::/64 spec.podCIDRs=["fd42:0:0:1::/64","10.42.0.0/22"]"#;
+        check("both", &world, &Subnets, "", &[line]);
     }
 
     #[test]
@@ -123,7 +171,7 @@ mod tests {
     #[test]
     fn a_range_that_is_full_is_said_at_the_node() {
         let mut full = World::of([node("n", None), node("a", Some("10.42.0.0/24"))]);
-        full.settings.cluster_cidr = ([10, 42, 0, 0].into(), 24);
+        full.settings.pod_ranges = vec![crate::PodRange::of([10, 42, 0, 0], 24)];
         let first = full.lines(&full.plan(&Subnets, "")).swap_remove(0);
         assert!(first.starts_with("warning Node n CIDRNotAvailable: "), "{first}");
     }

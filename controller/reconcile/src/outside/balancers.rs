@@ -3,13 +3,12 @@
 //! Source of the rules: Kubernetes documentation, "Service" ("type: LoadBalancer"), and "Create an External Load Balancer".
 
 use super::ports::{given, grants, has_its_ports, is_balanced, ports};
-use super::{address, open_nodes, warning};
+use super::{addresses, is_local, nodes_with_pods, open_nodes, pools, warning};
 use crate::action::{Action, Context, Plan, value};
 use crate::{Controller, Reads};
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, Service};
 use skiff_api::ingress;
 use skiff_view::{Change, Key, Resource, View};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub(crate) struct Balancers;
@@ -19,10 +18,6 @@ const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 /// Ports are one stock, so all are planned for under one key.
 fn all_ports() -> Key {
     Key::new("", "ports")
-}
-
-fn is_local(service: &Service) -> bool {
-    service.spec.as_ref().and_then(|spec| spec.external_traffic_policy.as_deref()) == Some("Local")
 }
 
 impl Controller for Balancers {
@@ -47,7 +42,8 @@ impl Controller for Balancers {
             "endpointslices" => view.endpoint_slices.get(&change.key).is_some_and(|slice| {
                 let service = slice.labels.get(SERVICE_LABEL).map(|name| Key::new(&change.key.namespace, name));
                 let service = service.and_then(|key| view.services.get(&key));
-                service.is_some_and(|service| is_balanced(service) && is_local(service))
+                service
+                    .is_some_and(|service| (is_balanced(service) || ingress::is_pooled(service)) && is_local(service))
             }),
             // One that ends gives ports back.
             "pods" => {
@@ -66,7 +62,11 @@ impl Controller for Balancers {
     fn plan(&self, c: &Context<'_>, _: &Key) -> Plan {
         let mut plan = Plan::default();
         // More likely this server is cut off than all of them are gone.
-        if c.liveness.is_partitioned() || !c.view.services.values().any(|service| is_balanced(service)) {
+        if c.liveness.is_partitioned() {
+            return plan;
+        }
+        pools::plan(c, &mut plan);
+        if !c.view.services.values().any(|service| is_balanced(service)) {
             return plan;
         }
         let nodes = open_nodes(c);
@@ -105,7 +105,10 @@ fn places(view: &View, key: &Key, service: &Service, nodes: &[(String, &Arc<Node
     let has_pods = |node: &Node| {
         with_pods.as_ref().is_none_or(|with| node.metadata.name.as_ref().is_some_and(|name| with.contains(name)))
     };
-    let fitting = nodes.iter().filter(|(_, node)| has_pods(node));
+    let families = service.spec.as_ref().and_then(|spec| spec.ip_families.as_ref());
+    let has_family =
+        |ip: &str| families.is_none_or(|all| all.iter().any(|family| (family == "IPv6") == ip.contains(':')));
+    let fitting = nodes.iter().filter(|(address, node)| has_family(address) && has_pods(node));
     let place = |(address, _): &(String, &Arc<Node>)| LoadBalancerIngress {
         hostname: None,
         ip: Some(address.clone()),
@@ -118,14 +121,9 @@ fn places(view: &View, key: &Key, service: &Service, nodes: &[(String, &Arc<Node
 /// Where a Service was reached last, but for nodes that are gone, or are to take no traffic by now.
 fn last_places(view: &View, service: &Service) -> Vec<LoadBalancerIngress> {
     let is_open = |place: &&LoadBalancerIngress| {
-        view.nodes.values().any(|node| ingress::is_open(node) && address(node) == place.ip)
+        view.nodes
+            .values()
+            .any(|node| ingress::is_open(node) && place.ip.as_ref().is_some_and(|ip| addresses(node).contains(ip)))
     };
     given(service).iter().filter(|_| has_its_ports(service)).filter(is_open).cloned().collect()
-}
-
-fn nodes_with_pods(view: &View, service: &Key) -> BTreeSet<String> {
-    let endpoints = view.slices_of(service).into_iter().flat_map(|slice| slice.read().endpoints.unwrap_or_default());
-    let ready =
-        endpoints.filter(|one| one.conditions.as_ref().is_none_or(|conditions| conditions.ready != Some(false)));
-    ready.filter_map(|endpoint| endpoint.node_name).collect()
 }

@@ -1,18 +1,20 @@
-//! How the cluster is reached from outside: by its nodes' own addresses. Where that is stands in the status of Ingresses and of Services of the type `LoadBalancer`.
+//! How the cluster is reached from outside: by its nodes' own addresses, or by those of a pool. Where that is stands in the status of Ingresses and of Services of the type `LoadBalancer`.
 //!
 //! An Ingress is served by programs on the nodes, so its status follows what nodes say of themselves. A Service is served by rules that follow from its status, so the
 //! status is the decision; one port of the nodes has one owner ([`ports`]).
 
 mod balancers;
 mod ingresses;
+mod pools;
 mod ports;
 #[cfg(test)]
 mod tests;
 
 use crate::action::{Context, EventNote};
-use k8s_openapi::api::core::v1::{Node, NodeCondition};
+use k8s_openapi::api::core::v1::{Node, NodeCondition, Service};
 use skiff_api::ingress;
-use skiff_view::Identity;
+use skiff_view::{Identity, Key, View};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub(crate) use balancers::Balancers;
@@ -35,14 +37,17 @@ fn open_nodes<'c>(c: &'c Context<'_>) -> Vec<(String, &'c Arc<Node>)> {
             && is_true(node, "Ready")
             && ingress::is_open(node)
     });
-    let mut found: Vec<_> = open.filter_map(|(_, node)| Some((address(node)?, node))).collect();
+    let mut found: Vec<_> =
+        open.flat_map(|(_, node)| addresses(node).into_iter().map(move |address| (address, node))).collect();
     found.sort_by(|(a, _), (b, _)| a.cmp(b));
     found
 }
 
-fn address(node: &Node) -> Option<String> {
-    let mut addresses = node.status.as_ref()?.addresses.iter().flatten();
-    addresses.find(|address| address.type_ == "InternalIP").map(|address| address.address.clone())
+/// Its first of each family.
+fn addresses(node: &Node) -> Vec<String> {
+    let all = || node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    let first = |is_ipv6| all().find(|one| one.type_ == "InternalIP" && one.address.contains(':') == is_ipv6);
+    [false, true].into_iter().filter_map(first).map(|one| one.address.clone()).collect()
 }
 
 /// A warning about an Ingress or a Service.
@@ -56,4 +61,15 @@ fn warning(object: &Identity, kind: &'static str, reason: &'static str, message:
         reason,
         message,
     }
+}
+
+fn is_local(service: &Service) -> bool {
+    service.spec.as_ref().and_then(|spec| spec.external_traffic_policy.as_deref()) == Some("Local")
+}
+
+fn nodes_with_pods(view: &View, service: &Key) -> BTreeSet<String> {
+    let endpoints = view.slices_of(service).into_iter().flat_map(|slice| slice.read().endpoints.unwrap_or_default());
+    let ready =
+        endpoints.filter(|one| one.conditions.as_ref().is_none_or(|conditions| conditions.ready != Some(false)));
+    ready.filter_map(|endpoint| endpoint.node_name).collect()
 }

@@ -193,3 +193,44 @@ fn an_ingress_is_where_nodes_say_that_they_serve() {
     let missing = r#"warning Ingress d/i SecretMissing: there is no Secret "s" with a certificate: its hosts are not served over https"#;
     check("no certificate", vec![node(1, json!({}))], json!({"spec": {"tls": [{"secretName": "s"}]}}), &[missing, one]);
 }
+
+#[test]
+fn a_pool_gives_each_service_an_address_and_a_node() {
+    // Of words: its name, the end of its address and its node, and the end of the address that it asks for.
+    let pooled = |(second, words): (u8, &&str)| {
+        let words: Vec<_> = words.split(' ').collect();
+        let ip = |at: usize| words.get(at).filter(|end| **end != "-").map(|end| format!("192.0.2.{end}"));
+        let mut one = service(words[0], second, 80, &[]);
+        merge(
+            &mut one,
+            json!({"spec": {"loadBalancerClass": ingress::POOL, "ipFamilies": ["IPv4"], "loadBalancerIP": ip(3)}}),
+        );
+        if let Some(ip) = ip(1) {
+            let said = json!({"type": ingress::ANNOUNCED, "status": "True", "reason": "ByNode", "message": words[2], "lastTransitionTime": "1970-01-01T00:00:00Z"});
+            one["status"] = json!({"loadBalancer": {"ingress": [{"ip": ip, "ipMode": "VIP"}]}, "conditions": [said]});
+        }
+        one
+    };
+    let check = |services: &[&str], silent: &[&str], expect: &[&str]| {
+        let mut world =
+            World::of((1..=3).map(|n| node(n, json!({}))).chain((0..).zip(services).map(pooled))).silent(silent);
+        world.settings.balancer_pool = [3, 8, 9].map(|end| [192, 0, 2, end].into()).into();
+        let written = world.plan(&Balancers, "ports").actions.into_iter().map(|action| {
+            let crate::Action::Update { object, .. } = action else { panic!("{action:?}") };
+            let at = ["/metadata/name", "/status/loadBalancer/ingress/0/ip", "/status/conditions/0/message"];
+            let line = at
+                .map(|at| object.pointer(at).and_then(Value::as_str).unwrap_or("-"))
+                .join(" ")
+                .replace("192.0.2.", "");
+            line.chars().take(14).collect::<String>()
+        });
+        assert_eq!(written.collect::<Vec<_>>(), expect, "{services:?}");
+    };
+    check(&["a", "b", "c"], &[], &["a 8 n1", "b 9 n2", "c - no address"]);
+    check(&["a", "b 8 n1"], &[], &["a 9 n2"]);
+    check(&["a 9 n2", "b 8 n2"], &[], &[]);
+    check(&["a 9 n2", "b 8 n1"], &["n2"], &["a 9 n3"]);
+    check(&["a - - 9", "b - - 9"], &[], &["a 9 n1", "b - 9 is taken"]);
+    // What somebody wrote by hand: another's address, and one that is not the pool's.
+    check(&["a 8 n1", "b 8 n2", "c 254 n3"], &[], &["b 9 n2", "c - no address"]);
+}

@@ -1,0 +1,90 @@
+//! Addresses of load balancers for which this node answers on its segment.
+//!
+//! The kernel answers ARP and NDP, because the address is on the uplink. It is only lent: a node whose agent is gone stops by itself, and one whose agent restarts does not.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
+use std::os::fd::AsRawFd;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::socket::{
+    AddressFamily, LinkAddr, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn6, sendto, setsockopt, socket,
+    sockopt,
+};
+use skiff_netlink::route::{Address, Rt};
+
+use crate::peers::Uplink;
+
+/// How often [`crate::Network::announce`] must be called while there is an address.
+pub const ANNOUNCE_EVERY: Duration = Duration::from_secs(1);
+const LENT_FOR_S: u32 = 10;
+/// Neighbours are told so many times: longer than whoever had the address before can still answer.
+const TELLINGS: u32 = LENT_FOR_S + 2;
+
+/// The addresses that are lent, and how often neighbours were told of each.
+#[derive(Debug, Default)]
+pub(crate) struct Announced(BTreeMap<IpAddr, (Address, u32)>);
+
+impl Announced {
+    /// In the node's namespace. One address that fails does not keep the others from their turn.
+    pub fn follow(&mut self, rt: &mut Rt, uplinks: &[Uplink], wanted: &BTreeSet<IpAddr>) -> Result<()> {
+        // One that cannot be taken away runs out.
+        self.0.retain(|ip, (address, _)| wanted.contains(ip) || rt.delete_address(*address).is_err());
+        let each: Vec<_> = wanted
+            .iter()
+            .map(|ip| self.renew(rt, uplinks, *ip).with_context(|| format!("answering for {ip}")))
+            .collect();
+        each.into_iter().collect()
+    }
+
+    fn renew(&mut self, rt: &mut Rt, uplinks: &[Uplink], ip: IpAddr) -> Result<()> {
+        let uplink = uplinks
+            .iter()
+            .find(|uplink| uplink.subnet.is_of_family(ip))
+            .context("the node has no address of that family")?;
+        let address = Address::host(uplink.device, ip, libc::RT_SCOPE_HOST);
+        if !self.0.contains_key(&ip) {
+            let is_own = rt
+                .addresses()?
+                .iter()
+                .any(|has| has.ip == ip && (has.index, has.prefix) != (address.index, address.prefix));
+            ensure!(!is_own, "it is one of this machine's own: take it out of --load-balancer-pool");
+        }
+        rt.lend_address(address, LENT_FOR_S)?;
+        let (_, told) = self.0.entry(ip).or_insert((address, 0));
+        if *told >= TELLINGS {
+            return Ok(());
+        }
+        *told += 1;
+        let mut links = nix::ifaddrs::getifaddrs()?.filter_map(|device| device.address?.as_link_addr().copied());
+        let link = links
+            .find(|link| link.ifindex() == uplink.device as usize)
+            .context("the uplink has no link-layer address")?;
+        match ip {
+            IpAddr::V4(ip) => tell_by_arp(&link, ip),
+            IpAddr::V6(ip) => tell_by_ndp(&link, ip),
+        }
+    }
+}
+
+/// A question to all for one's own address (RFC 5227, 2.3).
+fn tell_by_arp(link: &LinkAddr, ip: Ipv4Addr) -> Result<()> {
+    const ARP_REQUEST_OVER_ETHERNET: &[u8] = &[8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
+    let (mac, ip) = (link.addr().unwrap_or_default(), ip.octets());
+    let frame = [&[0xff; 6], &mac, ARP_REQUEST_OVER_ETHERNET, &mac, &ip, &[0; 6], &ip].concat();
+    let socket = socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, None)?;
+    sendto(socket.as_raw_fd(), &frame, link, MsgFlags::MSG_DONTWAIT).map(drop).context("sending ARP")
+}
+
+/// An advertisement to all that overrides what they knew (RFC 4861, 4.4 and 7.2.6).
+fn tell_by_ndp(link: &LinkAddr, ip: Ipv6Addr) -> Result<()> {
+    const OVERRIDING_ADVERTISEMENT: &[u8] = &[136, 0, 0, 0, 0x20, 0, 0, 0];
+    let packet = [OVERRIDING_ADVERTISEMENT, &ip.octets(), &[2, 1], &link.addr().unwrap_or_default()].concat();
+    let socket = socket(AddressFamily::Inet6, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::IcmpV6)?;
+    setsockopt(&socket, sockopt::Ipv6MulticastHops, &255)?;
+    let all = SocketAddrV6::new(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1), 0, 0, link.ifindex() as u32);
+    sendto(socket.as_raw_fd(), &packet, &SockaddrIn6::from(all), MsgFlags::MSG_DONTWAIT)
+        .map(drop)
+        .context("sending NDP")
+}

@@ -1,0 +1,35 @@
+//! The record of pods' host ports: what a restarted agent needs until its pods are attached again, and the kernel does not say.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+
+use crate::config::HostPort;
+
+const FILE: &str = "host-ports.json";
+
+/// By the pods' uids. A damaged record only means that ports wait for their pods.
+pub fn load(dir: &Path) -> BTreeMap<String, Vec<HostPort>> {
+    serde_json::from_slice(&std::fs::read(dir.join(FILE)).unwrap_or_default()).unwrap_or_default()
+}
+
+pub fn save(dir: &Path, all: &BTreeMap<&String, &Vec<HostPort>>) -> Result<()> {
+    let file = dir.join(FILE);
+    let fresh = file.with_extension("json.new");
+    let write = || {
+        std::fs::create_dir_all(dir)?;
+        std::fs::write(&fresh, serde_json::to_vec(all)?)?;
+        std::fs::rename(&fresh, &file)
+    };
+    write().with_context(|| format!("write the record of host ports {}", file.display()))
+}
+
+pub fn remove(dir: &Path) -> Result<()> {
+    match std::fs::remove_file(dir.join(FILE)) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(error).context("remove the record of host ports")
+        }
+        _ => Ok(()),
+    }
+}

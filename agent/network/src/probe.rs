@@ -1,0 +1,174 @@
+//! Tries the way to other nodes' pods, and says what is likely to be wrong with it.
+//!
+//! Packets go from this node's address among its pods to the other's, so they take the pods' way and carry the pods' addresses. Nobody has to listen there: the other
+//! kernel answers an echo request (RFC 792, RFC 4443), and its refusal of a connection or a datagram is an answer as well.
+
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::time::{Duration, Instant};
+
+use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, SockaddrStorage, bind, connect, socket};
+use serde::{Deserialize, Serialize};
+use skiff_netlink::Cidr;
+
+use crate::config::inner_address;
+use crate::peers::{UDP_PORT, Way};
+
+/// Together longer than the second for which a kernel holds back further refusals.
+const ANSWER_WITHIN: Duration = Duration::from_millis(600);
+const TRIES: usize = 3;
+const AT_ONCE: usize = 32;
+/// Assigned to nothing.
+const CLOSED_PORT: u16 = 4;
+const SMALL_BYTES: u32 = 100;
+
+/// A way that is to be tried, between two ranges of pods.
+#[derive(Debug)]
+pub(crate) struct Trial {
+    pub node: String,
+    pub from: Cidr,
+    pub to: Cidr,
+    pub way: Option<Way>,
+    /// The pods'.
+    pub mtu: u32,
+}
+
+/// What came of it.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Passage {
+    pub node: String,
+    /// Its range of pods.
+    pub pods: String,
+    /// What fails, likely why, and what to do; None where everything passes.
+    pub fault: Option<String>,
+}
+
+/// What was answered.
+#[derive(Debug, Clone, Copy)]
+struct Answered {
+    /// An echo of the other machine's own address.
+    machine: bool,
+    small: bool,
+    /// An echo as large as pods send it.
+    large: bool,
+    tcp: bool,
+    udp: bool,
+}
+
+/// In the calling thread's namespace.
+pub(crate) fn all(trials: &[Trial]) -> Vec<Passage> {
+    let one = |trial: &Trial| {
+        let fault = match trial.way {
+            Some(way) => fault(ask(trial, way), way, trial.mtu),
+            None => Some(
+                "there is no route: the two have the same address, or none of the same family; see their --node-ip"
+                    .into(),
+            ),
+        };
+        Passage { node: trial.node.clone(), pods: trial.to.to_string(), fault }
+    };
+    let some = |some: &[Trial]| {
+        std::thread::scope(|scope| {
+            let running: Vec<_> = some.iter().map(|trial| scope.spawn(move || one(trial))).collect();
+            running.into_iter().flat_map(|thread| thread.join()).collect::<Vec<_>>()
+        })
+    };
+    trials.chunks(AT_ONCE).flat_map(some).collect()
+}
+
+fn ask(trial: &Trial, way: Way) -> Answered {
+    let (Way::Direct { node_ip, .. } | Way::Tunnel { node_ip, .. }) = way;
+    let (from, to) = (inner_address(trial.from), inner_address(trial.to));
+    let passes = |once: &dyn Fn() -> io::Result<()>| {
+        (0..TRIES).any(|_| once().map_or_else(|error| error.kind() == ErrorKind::ConnectionRefused, |()| true))
+    };
+    let small = passes(&|| echo(from, to, SMALL_BYTES));
+    let tcp = passes(&|| dial(SockType::Stream, None, from, (to, CLOSED_PORT).into()).map(drop));
+    Answered {
+        machine: small || tcp || passes(&|| echo(Cidr::around(node_ip, 0).base(), node_ip, SMALL_BYTES)),
+        large: small && passes(&|| echo(from, to, trial.mtu)),
+        udp: small && passes(&|| datagram(from, to)),
+        small,
+        tcp,
+    }
+}
+
+fn fault(answered: Answered, way: Way, mtu: u32) -> Option<String> {
+    let (Way::Direct { node_ip, .. } | Way::Tunnel { node_ip, .. }) = way;
+    let is_tunnel = matches!(way, Way::Tunnel { .. });
+    Some(match answered {
+        Answered { machine: false, .. } => format!("nothing answers, not even the machine at {node_ip}: it is down, cut off, or behind a firewall"),
+        Answered { small: false, tcp: false, .. } if is_tunnel => format!("the machine answers, the overlay does not: open UDP port {UDP_PORT} between the two, both ways"),
+        Answered { small: false, tcp: false, .. } => "the machine answers, its pods' addresses do not: a firewall or the network drops them (clouds check sources); allow them, or start all nodes with --overlay vxlan".into(),
+        Answered { small: false, .. } => "TCP passes, ICMP does not, so that nobody learns of packets that are too large: allow ICMP between pods' addresses".into(),
+        Answered { large: false, .. } => format!("small packets pass, those of {mtu} bytes are lost: the way is narrower than the nodes' devices say; lower their MTU, or give --mtu"),
+        Answered { tcp: true, udp: true, .. } => return None,
+        Answered { tcp, .. } => {
+            let offload = if is_tunnel { ", or checksums are wrong: try `ethtool -K skiff.vx tx off`" } else { "" };
+            format!("ICMP passes, {} does not: a firewall drops it (the other machine's own may, and still let it through to pods){offload}", if tcp { "UDP" } else { "TCP" })
+        }
+    })
+}
+
+fn dial(kind: SockType, protocol: Option<SockProtocol>, from: IpAddr, to: SocketAddr) -> io::Result<OwnedFd> {
+    let family = if from.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    // Its time-outs are those of any socket, and the one for sending bounds a connection's beginning, too.
+    let socket = UdpSocket::from(socket(family, kind, SockFlag::SOCK_CLOEXEC, protocol)?);
+    socket.set_read_timeout(Some(ANSWER_WITHIN))?;
+    socket.set_write_timeout(Some(ANSWER_WITHIN))?;
+    bind(socket.as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(from, 0)))?;
+    connect(socket.as_raw_fd(), &SockaddrStorage::from(to))?;
+    Ok(socket.into())
+}
+
+fn datagram(from: IpAddr, to: IpAddr) -> io::Result<()> {
+    let socket = UdpSocket::from(dial(SockType::Datagram, None, from, (to, CLOSED_PORT).into())?);
+    socket.send(&[0])?;
+    socket.recv(&mut [0]).map(drop)
+}
+
+/// One packet of so many bytes, there and back.
+fn echo(from: IpAddr, to: IpAddr, bytes: u32) -> io::Result<()> {
+    // Its own header is all that counts for the checksum, as zeros follow; for IPv6 the kernel writes it. Only IPv4 hands its header on with what comes.
+    let (protocol, request, reply, header, handed) = match to {
+        IpAddr::V4(_) => (SockProtocol::Icmp, [8, 0, !8, !0], 0, 20, 20),
+        IpAddr::V6(_) => (SockProtocol::IcmpV6, [128, 0, 0, 0], 129, 40, 0),
+    };
+    let socket = UdpSocket::from(dial(SockType::Raw, Some(protocol), from, (to, 0).into())?);
+    let mut packet = vec![0; bytes.clamp(SMALL_BYTES, u16::MAX.into()) as usize];
+    packet[..4].copy_from_slice(&request);
+    let (sent, begun) = (socket.send(&packet[..packet.len() - header])?, Instant::now());
+    while begun.elapsed() < ANSWER_WITHIN {
+        // A firewall's refusal is no echo.
+        if socket.recv(&mut packet).map_err(io::Error::other)? == handed + sent && packet[handed] == reply {
+            return Ok(());
+        }
+    }
+    Err(ErrorKind::TimedOut.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_answered_says_what_is_wrong() {
+        let node_ip = IpAddr::from([192, 0, 2, 1]);
+        let (direct, tunnel) = (Way::Direct { node_ip, device: 1 }, Way::Tunnel { node_ip, mac: [0; 6] });
+        let check = |passes: &str, way: Way, expect: &str| {
+            let [machine, small, large, tcp, udp] =
+                ["machine", "small", "large", "tcp", "udp"].map(|word| passes.contains(word));
+            let said = fault(Answered { machine, small, large, tcp, udp }, way, 1450).unwrap_or("well".into());
+            assert!(said.contains(expect), "{passes}: {said}");
+        };
+        check("machine small large tcp udp", direct, "well");
+        check("", tunnel, "not even the machine at 192.0.2.1");
+        check("machine", tunnel, "UDP port 4789");
+        check("machine", direct, "--overlay vxlan");
+        check("machine tcp", direct, "allow ICMP");
+        check("machine small tcp udp", tunnel, "1450 bytes are lost");
+        check("machine small large tcp", direct, "UDP does not");
+        check("machine small large", tunnel, "ethtool");
+    }
+}

@@ -1,0 +1,204 @@
+//! One family of addresses on this node: which of them pods have, and its tables in the kernel. IPv4 and IPv6 never meet, so a node with both has two of these.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use anyhow::Result;
+use skiff_netlink::nft::{Batch, Data, Family, Nft};
+use skiff_netlink::route::{Address, Route, Rt};
+use skiff_netlink::socket::Socket;
+use skiff_netlink::{conntrack, octets};
+
+use crate::change::change;
+use crate::config::{Config, HostPort, Ranges, inner_address};
+use crate::layout::{self, OWN_ADDRESSES, OWN_PODS, OWN_SOURCES, TABLE};
+use crate::lease::Pool;
+use crate::pods::{self, PROTOCOL};
+use crate::policies::Enforced;
+use crate::program::Program;
+use crate::rules::{Endpoint, ServiceState};
+
+/// What the tables are made from, whatever their family.
+#[derive(Debug, Default)]
+pub struct Wanted {
+    /// By uid.
+    pub pods: BTreeMap<String, Attached>,
+    pub services: ServiceState,
+}
+
+#[derive(Debug)]
+pub struct Attached {
+    pub ips: Vec<IpAddr>,
+    pub device: u32,
+    /// Its rules are in force: what it sends is taken for its own, and what is for it is led there.
+    pub is_open: bool,
+    pub host_ports: Vec<HostPort>,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Stack {
+    pub ranges: Ranges,
+    pub family: Family,
+    pub pool: Pool,
+    pub policies: Enforced,
+    /// As whom the node itself comes.
+    node_ip: IpAddr,
+    /// Cluster DNS, where it is of this family: a server of this node answers there for local pods, without any translation.
+    dns_ip: Option<IpAddr>,
+    nft: Nft,
+    conntrack: Socket,
+    /// What the kernel holds; none when that is not known: an earlier process wrote it, or a change failed.
+    programmed: Option<Program>,
+}
+
+impl Stack {
+    /// In the calling thread's namespace. Nothing is changed there yet.
+    pub fn open(ranges: Ranges, config: &Config) -> Result<Stack> {
+        let family = Family::of(ranges.pods.base());
+        Ok(Stack {
+            ranges,
+            family,
+            pool: Pool::new(ranges.pods),
+            policies: Enforced::open(family)?,
+            node_ip: config.node_ips.iter().copied().find(|ip| family.has(*ip)).unwrap_or(inner_address(ranges.pods)),
+            dns_ip: config.dns_ip.filter(|ip| family.has(*ip)),
+            nft: Nft::open()?,
+            conntrack: Socket::netfilter()?,
+            programmed: None,
+        })
+    }
+
+    /// Gives the node its own addresses and routes, and a table unless an earlier process left one.
+    pub fn begin(&mut self, rt: &mut Rt, loopback: u32, uplink: u32, wanted: &Wanted) -> Result<()> {
+        self.addresses(loopback).try_for_each(|address| rt.add_address(address))?;
+        // Pods here that are not there are refused at once rather than sent to the default gateway.
+        rt.add_route(&Route {
+            device: None,
+            kind: libc::RTN_UNREACHABLE,
+            ..Route::direct(self.ranges.pods, 0, PROTOCOL)
+        })?;
+        // The node's own packets need a route before rules see them; none takes it. For IPv6, one to the loopback means "unreachable".
+        let device = if self.family == Family::Ipv4 { loopback } else { uplink };
+        rt.add_route(&Route { source: Some(self.node_ip), ..Route::direct(self.ranges.services, device, PROTOCOL) })?;
+        if self.nft.has_table(self.family, TABLE)? { Ok(()) } else { self.rebuild(wanted) }
+    }
+
+    /// Takes addresses and tables away.
+    pub fn end(&mut self, rt: &mut Rt, loopback: u32) -> Result<()> {
+        self.addresses(loopback).try_for_each(|address| rt.delete_address(address))?;
+        (self.programmed, self.pool) = (None, Pool::new(self.ranges.pods));
+        self.nft.drop_table(self.family, TABLE)?;
+        self.policies.drop_table()
+    }
+
+    /// Their scope is the host, so that they are not chosen as sources; but for the one that is all that the node has.
+    fn addresses(&self, loopback: u32) -> impl Iterator<Item = Address> {
+        let scope = |ip| if ip == self.node_ip { libc::RT_SCOPE_UNIVERSE } else { libc::RT_SCOPE_HOST };
+        self.dns_ip
+            .into_iter()
+            .chain([inner_address(self.ranges.pods)])
+            .map(move |ip| Address::host(loopback, ip, scope(ip)))
+    }
+
+    /// The pods that have an address of this family: uid, that address, and the rest.
+    fn pods<'w>(&self, wanted: &'w Wanted) -> impl Iterator<Item = (&'w str, IpAddr, &'w Attached)> + use<'w> {
+        let family = self.family;
+        wanted
+            .pods
+            .iter()
+            .filter_map(move |(uid, pod)| Some((uid.as_str(), *pod.ips.iter().find(|ip| family.has(**ip))?, pod)))
+    }
+
+    pub fn enforce_policies(&mut self, wanted: &Wanted) -> Result<()> {
+        let pods = self.pods(wanted).map(|(uid, ip, _)| (uid, ip));
+        self.policies.reach(pods)
+    }
+
+    /// From now on what a pod sends by these addresses is taken for its own; or no more, where `wanted` has no such pod.
+    pub fn follow_pod(&mut self, uid: &str, ips: &[IpAddr], wanted: &Wanted) -> Result<()> {
+        let mut batch = Batch::new(self.family, TABLE);
+        for (set, key) in ips.iter().filter(|ip| self.family.has(**ip)).flat_map(|ip| keys(uid, *ip)) {
+            // Added also before it is deleted, because deleting what is not there fails.
+            batch.add_elements(set, &[(key.clone(), Data::None)]);
+            if !wanted.pods.contains_key(uid) {
+                batch.delete_elements(set, &[key]);
+            }
+        }
+        self.commit_or_rebuild("admit or forget a pod", batch, wanted)
+    }
+
+    /// From what the kernel holds to what it should; all anew when that is not known. True when endpoints went away, or may have.
+    pub fn reprogram(&mut self, wanted: &Wanted) -> Result<bool> {
+        let lost_endpoints = match self.programmed.clone() {
+            None => self.rebuild(wanted).map(|()| true)?,
+            Some(now) => {
+                let next = self.program(&now, wanted);
+                let mut batch = Batch::new(self.family, TABLE);
+                change(&mut batch, &now, &next);
+                self.commit_or_rebuild("change the service rules", batch, wanted)?;
+                now.loses_endpoints(self.programmed.insert(next))
+            }
+        };
+        if lost_endpoints {
+            self.forget_flows(|flow| flow.original.protocol == libc::IPPROTO_UDP as u8)?;
+        }
+        Ok(lost_endpoints)
+    }
+
+    /// Forgets connections that were begun towards an endpoint which is none any more, and that nobody answered. The kernel would keep them for two
+    /// minutes, and send there whatever connection uses the same port again.
+    pub fn forget_unanswered(&mut self) -> Result<()> {
+        self.forget_flows(|flow| !flow.answered)
+    }
+
+    /// Of the flows that rules of ours sent to a pod, forgets those whose endpoint is none any more.
+    fn forget_flows(&mut self, which: impl Fn(&conntrack::Flow) -> bool) -> Result<()> {
+        let Some(programmed) = &self.programmed else { return Ok(()) };
+        let stale = |flow: &conntrack::Flow| {
+            let at = Endpoint { ip: flow.reply.source, port: flow.reply.source_port };
+            let sent_there = flow.original.destination != at.ip && self.ranges.cluster.contains(at.ip);
+            sent_there && which(flow) && !programmed.leads_to(flow.original.protocol, at)
+        };
+        conntrack::delete(&mut self.conntrack, self.family, stale)?;
+        Ok(())
+    }
+
+    /// What the table should hold, as it follows on what it holds.
+    fn program(&self, now: &Program, wanted: &Wanted) -> Program {
+        let hosts = self.pods(wanted).map(|(_, ip, pod)| (ip, pod.host_ports.as_slice()));
+        now.next(&wanted.services, hosts, self.ranges.cluster)
+    }
+
+    /// Commits a small change; when the kernel refuses, somebody else changed the table, and it is made again as a whole.
+    fn commit_or_rebuild(&mut self, what: &str, batch: Batch, wanted: &Wanted) -> Result<()> {
+        if let Err(error) = self.nft.commit(what, batch) {
+            tracing::warn!(%error, "the table skiff is not as it was left; it is made again");
+            self.rebuild(wanted)?;
+        }
+        Ok(())
+    }
+
+    /// Replaces the whole table in one transaction: no packet meets an empty one.
+    fn rebuild(&mut self, wanted: &Wanted) -> Result<()> {
+        self.programmed = None;
+        let program = self.program(&Program::default(), wanted);
+        let mut batch = Batch::new(self.family, TABLE);
+        batch.add_table();
+        batch.delete_table();
+        layout::base(&mut batch, &self.ranges, self.node_ip);
+        let open = self.pods(wanted).filter(|(.., pod)| pod.is_open).flat_map(|(uid, ip, _)| keys(uid, ip));
+        for (set, key) in open.chain(self.dns_ip.map(|ip| (OWN_ADDRESSES, octets(ip)))) {
+            batch.add_elements(set, &[(key, Data::None)]);
+        }
+        change(&mut batch, &Program::default(), &program);
+        self.nft.commit("make the nftables table skiff", batch)?;
+        self.programmed = Some(program);
+        Ok(())
+    }
+}
+
+/// The sets that know a pod, and by which key.
+fn keys(uid: &str, ip: IpAddr) -> [(&'static str, Vec<u8>); 2] {
+    [(OWN_PODS, octets(ip).repeat(2)), (OWN_SOURCES, pods::source_key(uid, ip))]
+}

@@ -1,0 +1,81 @@
+//! Pods with an address of each family: what holds for one is no way round the other.
+
+use std::net::{IpAddr, UdpSocket};
+use std::time::Duration;
+
+use skiff_netlink::netns;
+use skiff_netlink::route::{Address, Rt};
+use skiff_network::policies::allowed::{Peers, Ports};
+use skiff_network::policies::state::Isolation;
+use skiff_network::{HostPort, Overlay, Protocol};
+
+use crate::nodes::{ask, may_run, of_families, pod, serve, two_nodes};
+use crate::policies::{allowed, group, policies, tcp};
+use crate::{SERVICE6, service};
+
+#[tokio::test]
+async fn policies_hold_in_each_family() {
+    if !may_run("policies_hold_in_each_family") {
+        return;
+    }
+    let [one, two] = two_nodes("both", Overlay::Auto).await;
+    let (a, c) = (pod(&one, "pod-a", vec![]).await, pod(&two, "pod-c", vec![]).await);
+    let [of_a, of_c] = [&one, &two].map(|node| node.network.pods().remove(0).ips);
+    [&a, &c].iter().for_each(|pod| serve(&pod.namespace, 80, ""));
+    let check = async |line: (Peers, Ports), members: &[&str], coming: &str, going: &str| {
+        let both = allowed(std::slice::from_ref(&line));
+        one.network.set_policies(policies(Isolation { ingress: both.clone(), egress: both }, members)).await.unwrap();
+        let passes = |from, to: &[IpAddr]| {
+            to.iter()
+                .zip(['4', '6'])
+                .filter(|(ip, _)| tcp(from, (**ip, 80)))
+                .map(|(_, family)| family)
+                .collect::<String>()
+        };
+        assert_eq!([passes(&c.namespace, &of_a), passes(&a.namespace, &of_c)], [coming, going], "{line:?} {members:?}");
+    };
+    let block = |text: &str, except: &[&str]| {
+        (
+            Peers::block(text.parse().unwrap(), &except.iter().map(|text| text.parse().unwrap()).collect::<Vec<_>>()),
+            Ports::Every,
+        )
+    };
+    let (four, six) = (of_c[0].to_string(), of_c[1].to_string());
+    check((group(), Ports::Every), &[&four, &six], "46", "46").await;
+    check((group(), Ports::Every), &[&four], "4", "4").await;
+    check(block("0.0.0.0/0", &[]), &[], "4", "4").await;
+    check(block("::/0", &[]), &[], "6", "6").await;
+    check(block("fd42::/56", &["fd42:0:0:2::/64"]), &[], "", "").await;
+    check((Peers::Anybody, Ports::Named(Protocol::Tcp, "g".into())), &[&format!("[{six}]:80")], "", "6").await;
+}
+
+#[tokio::test]
+async fn host_ports_masquerade_and_flows_of_ipv6() {
+    if !may_run("host_ports_masquerade_and_flows_of_ipv6") {
+        return;
+    }
+    let [one, two] = of_families("six", Overlay::Auto, "64", "64").await;
+    let port = |host_ip, host_port| HostPort { host_ip, host_port, container_port: 8080, protocol: Protocol::Tcp };
+    let a = pod(&one, "pod-a", vec![port(None, 81), port("0.0.0.0".parse().ok(), 82)]).await;
+    serve(&a.namespace, 8080, "a");
+    let open = [81, 82].map(|port| [[172, 31, 9, 1].into(), one.ip].map(|ip| ask(&two.namespace, (ip, port)).is_ok()));
+    assert_eq!(open, [[true, true], [true, false]]);
+    serve(&two.namespace, 9000, "outside");
+    assert_eq!(ask(&a.namespace, (two.ip, 9000)).unwrap(), format!("outside {}", one.ip));
+
+    let (b, c) = (pod(&one, "pod-b", vec![]).await, pod(&one, "pod-c", vec![]).await);
+    let [client, at_b, at_c] = [&a, &b, &c]
+        .map(|pod| netns::inside_file(&pod.namespace, || UdpSocket::bind((pod.ip, 8080)).unwrap()).unwrap());
+    let forger = netns::inside_file(&a.namespace, || {
+        Rt::open().unwrap().add_address(Address::host(1, "fd42:0:0:1::99".parse().unwrap(), 0)).unwrap();
+        UdpSocket::bind("[fd42:0:0:1::99]:0").unwrap()
+    });
+    forger.unwrap().send_to(b"forged", (b.ip, 8080)).unwrap();
+    // The flow follows its endpoint, and what was forged never came before it.
+    for (ip, socket) in [(b.ip, at_b), (c.ip, at_c)] {
+        one.network.set_services(service(&[ip], Protocol::Udp, None, None)).await.unwrap();
+        client.send_to(b"x", (SERVICE6, 80)).unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+        assert_eq!(socket.recv_from(&mut [0; 8]).unwrap().1.ip(), a.ip);
+    }
+}

@@ -1,0 +1,113 @@
+//! Clients that keep their endpoint, wires that are held to a rate, and ways that are broken.
+
+use std::io::{Read as _, Write as _};
+use std::net::{IpAddr, TcpListener, TcpStream};
+use std::time::{Duration, Instant};
+
+use skiff_netlink::netns;
+use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1, Verdict};
+use skiff_network::{Overlay, Protocol, Wishes};
+
+use crate::nodes::{TestPod, ask, may_run, of_families, pod, serve, two_nodes, wishing};
+use crate::{SERVICE, service};
+
+#[tokio::test]
+async fn a_client_keeps_its_endpoint_until_it_stays_away() {
+    if !may_run("a_client_keeps_its_endpoint_until_it_stays_away") {
+        return;
+    }
+    let [one, _two] = two_nodes("sticky", Overlay::Auto).await;
+    let (client, a, b) =
+        (pod(&one, "client", vec![]).await, pod(&one, "a", vec![]).await, pod(&one, "b", vec![]).await);
+    [&a, &b].iter().for_each(|pod| serve(&pod.namespace, 8080, &pod.ip.to_string()));
+    let among = async |endpoints: &[IpAddr], seconds: u32| -> IpAddr {
+        one.network.set_services(service(endpoints, Protocol::Tcp, Some(30080), Some(seconds))).await.unwrap();
+        ask(&client.namespace, (SERVICE, 80)).unwrap().split(' ').next().unwrap().parse().unwrap()
+    };
+    let first = among(&[a.ip, b.ip], 100).await;
+    let other = if first == a.ip { b.ip } else { a.ip };
+    assert_eq!(among(&[other], 100).await, other, "an endpoint that goes takes its clients along");
+    assert_eq!(among(&[a.ip, b.ip], 100).await, other, "one that comes takes nobody away");
+    assert!(ask(&client.namespace, (one.ip, 30080)).unwrap().starts_with(&format!("{other} ")));
+    assert_eq!(among(&[a.ip, b.ip], 1).await, other);
+    // Any look would renew what is to run out.
+    tokio::time::sleep(Duration::from_millis(1200)).await;
+    assert_eq!(among(&[a.ip, b.ip], 1).await, first);
+}
+
+#[tokio::test]
+async fn a_pod_is_held_to_its_bandwidth_and_is_no_router() {
+    if !may_run("a_pod_is_held_to_its_bandwidth_and_is_no_router") {
+        return;
+    }
+    let [one, _two] = of_families("rates", Overlay::Auto, "4", "4").await;
+    let wishes = Wishes { ingress_bandwidth: Some(16_000_000), egress_bandwidth: Some(8_000_000), ..Wishes::default() };
+    let (free, held) = (pod(&one, "free", vec![]).await, wishing(&one, "held", wishes).await);
+    let megabyte_ms = |from: &TestPod, to: &TestPod| {
+        let listener = netns::inside_file(&to.namespace, || TcpListener::bind((to.ip, 80)).unwrap()).unwrap();
+        let mut stream = netns::inside_file(&from.namespace, || TcpStream::connect((to.ip, 80)).unwrap()).unwrap();
+        let begun = Instant::now();
+        std::thread::spawn(move || stream.write_all(&vec![0; 1_000_000]));
+        assert_eq!(listener.accept().unwrap().0.read_to_end(&mut Vec::new()).unwrap(), 1_000_000);
+        begun.elapsed().as_millis()
+    };
+    let (received, sent) = (megabyte_ms(&free, &held), megabyte_ms(&held, &free));
+    assert!((450..3500).contains(&received) && (900..7000).contains(&sent), "{received} and {sent} ms");
+    let hears = netns::inside_file(&one.namespace, || {
+        let wires = std::fs::read_dir("/proc/sys/net/ipv6/conf").unwrap().flatten();
+        let wires = wires.filter(|device| device.file_name().to_string_lossy().starts_with("sk"));
+        wires.map(|device| std::fs::read_to_string(device.path().join("accept_ra")).unwrap()).collect::<String>()
+    });
+    assert_eq!(hears.unwrap(), "0\n0\n");
+}
+
+#[tokio::test]
+async fn a_broken_way_is_named_with_its_cause() {
+    if !may_run("a_broken_way_is_named_with_its_cause") {
+        return;
+    }
+    let [one, two] = of_families("probes", Overlay::Vxlan, "4", "46").await;
+    let check = async |expect: &str| {
+        let found = one.network.probe().await.unwrap();
+        let fits =
+            found.iter().filter(|way| way.node == "n2" && way.fault.as_ref().is_some_and(|said| said.contains(expect)));
+        assert_eq!(fits.count(), 2, "{expect}: {found:?}");
+    };
+    // A black hole: the other end takes less, and tells nobody.
+    let narrow = || std::process::Command::new("ip").args(["link", "set", "up0", "mtu", "1400"]).status().unwrap();
+    assert!(netns::inside_file(&two.namespace, narrow).unwrap().success());
+    check("1450 bytes are lost").await;
+    let mut firewall = Batch::new(Family::Ipv4, "firewall");
+    firewall.add_table();
+    let hook = Hook { kind: Kind::Filter, number: 1, priority: 0, device: None, drop: false };
+    firewall.add_chain(&Chain { name: "input".into(), hook: Some(hook) });
+    firewall.add_rule(
+        "input",
+        &[Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![17]), Expr::Verdict(Verdict::Drop)],
+    );
+    netns::inside_file(&two.namespace, || Nft::open().unwrap().commit("drop UDP", firewall).unwrap()).unwrap();
+    check("open UDP port 4789").await;
+}
+
+#[tokio::test]
+async fn neighbours_are_told_of_an_address_that_moves_here() {
+    if !may_run("neighbours_are_told_of_an_address_that_moves_here") {
+        return;
+    }
+    let [one, two] = two_nodes("announce", Overlay::Auto).await;
+    let ip = |at: &crate::nodes::Node, words: &str| {
+        let run = || std::process::Command::new("ip").args(words.split(' ')).output().unwrap().stdout;
+        String::from_utf8(netns::inside_file(&at.namespace, run).unwrap()).unwrap()
+    };
+    serve(&one.namespace, 80, "one");
+    for address in ["172.31.9.200", "fd31::200"].map(|text| text.parse::<IpAddr>().unwrap()) {
+        ip(&two, &format!("neighbour add {address} dev up0 lladdr 0e:00:00:00:00:07 nud reachable"));
+        let is_misled = || ip(&two, "neighbour").contains("0e:00:00:00:00:07");
+        assert!(is_misled());
+        one.network.announce([address].into()).await.unwrap();
+        assert!(ask(&two.namespace, (address, 80)).is_ok() && !is_misled(), "{address}");
+        assert!(ip(&one, "address show dynamic").contains(&address.to_string()), "it is only lent");
+    }
+    assert!(one.network.announce([one.ip].into()).await.is_err());
+    assert!(!ip(&one, "address show dynamic").contains("200/"));
+}

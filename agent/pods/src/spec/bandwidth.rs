@@ -1,0 +1,33 @@
+//! How much a pod may receive and send. Source: Kubernetes documentation, "Well-Known Labels, Annotations and Taints".
+
+use k8s_openapi::api::core::v1::Pod;
+use skiff_api::quantity::Quantity;
+
+/// Bits a second that it receives and sends at most; the error names the annotation that says no such number.
+pub fn of(pod: &Pod) -> Result<[Option<u64>; 2], String> {
+    let read = |key: &str| {
+        let Some(text) = pod.metadata.annotations.as_ref().and_then(|all| all.get(key)) else { return Ok(None) };
+        match Quantity::parse(text).map(|amount| amount.value()) {
+            Ok(bits @ 1000..=1_000_000_000_000_000) => Ok(Some(bits.unsigned_abs())),
+            _ => Err(format!("the annotation {key} is {text:?}: write bits a second from 1k to 1P, such as 10M")),
+        }
+    };
+    Ok([read("kubernetes.io/ingress-bandwidth")?, read("kubernetes.io/egress-bandwidth")?])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn annotations_are_bits_a_second() {
+        let check = |way: &str, text: &str, expect: Option<[Option<u64>; 2]>| {
+            let mut pod = Pod::default();
+            pod.metadata.annotations = Some([(format!("kubernetes.io/{way}-bandwidth"), text.to_owned())].into());
+            assert_eq!(of(&pod).ok(), expect, "{text}");
+        };
+        check("ingress", "10M", Some([Some(10_000_000), None]));
+        check("egress", "1Ki", Some([None, Some(1024)]));
+        ["fast", "10m", "-1G", "2P"].into_iter().for_each(|text| check("egress", text, None));
+    }
+}

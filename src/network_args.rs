@@ -1,0 +1,44 @@
+//! What an operator says of one machine's network, to its agent or to the server that starts that.
+
+use skiff_dns::Upstream;
+use skiff_network::Overlay;
+use std::net::IpAddr;
+
+#[derive(clap::Args, Clone, Debug, PartialEq)]
+pub struct NetworkArgs {
+    /// The address at which other nodes reach this one; with IPv4 and IPv6 one of each, in the same order on all nodes [default: that towards the server]
+    #[arg(long, value_delimiter = ',')]
+    pub node_ip: Vec<IpAddr>,
+    /// How pods of other nodes are reached, the same on all nodes: by routes within a subnet and VXLAN beyond it, or by VXLAN always
+    #[arg(long, default_value = "auto", value_parser = ["auto", "vxlan"])]
+    overlay: String,
+    /// The largest packet of new pods, bytes [default: what the node's device takes, less the overlay's headers]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1280..=65_535))]
+    pub mtu: Option<u32>,
+    /// A resolver for names outside the cluster, or for those of one domain [default: this machine's]
+    #[arg(long, value_name = "[DOMAIN=]ADDRESS[:PORT]")]
+    pub dns_upstream: Vec<Upstream>,
+    /// Load balancers in front of the Ingresses, which begin each connection with the PROXY protocol (version 1 or 2)
+    #[arg(long, value_delimiter = ',', value_name = "CIDR")]
+    pub ingress_proxy_protocol_from: Vec<skiff_network::Cidr>,
+}
+
+impl NetworkArgs {
+    pub fn overlay(&self) -> Overlay {
+        if self.overlay == "vxlan" { Overlay::Vxlan } else { Overlay::Auto }
+    }
+
+    /// The same as a command line; `node_ip` where none was given.
+    pub fn arguments(&self, node_ip: IpAddr) -> Vec<String> {
+        let ips =
+            self.node_ip.iter().chain(self.node_ip.is_empty().then_some(&node_ip)).map(|ip| format!("--node-ip={ip}"));
+        let upstreams = self.dns_upstream.iter().map(|upstream| format!("--dns-upstream={upstream}"));
+        ips.chain(upstreams)
+            .chain(
+                self.ingress_proxy_protocol_from.iter().map(|range| format!("--ingress-proxy-protocol-from={range}")),
+            )
+            .chain(self.mtu.map(|mtu| format!("--mtu={mtu}")))
+            .chain([format!("--overlay={}", self.overlay)])
+            .collect()
+    }
+}
