@@ -44,9 +44,16 @@ pub struct PullArgs {
     /// Where those plugins are
     #[arg(long, value_name = "DIR", value_parser = path, requires = "image_credential_provider_config")]
     image_credential_provider_bin_dir: Option<PathBuf>,
+    /// Where nodes give each other layers of images, the same on all; 0: this one neither gives nor asks [default: 6445]
+    #[arg(long, value_name = "PORT")]
+    layer_port: Option<u16>,
 }
 
 impl PullArgs {
+    pub fn layer_port(&self) -> u16 {
+        self.layer_port.unwrap_or(6445)
+    }
+
     /// As [`RegistryArgs::apply`].
     pub fn apply(&self, store: &ImageStore) -> anyhow::Result<()> {
         if let Some((config, bin_dir)) = self.providers() {
@@ -58,6 +65,7 @@ impl PullArgs {
     /// The same flags, for another process.
     pub fn arguments(&self) -> Vec<String> {
         let mut all = self.hosts.arguments();
+        all.extend(self.layer_port.map(|port| format!("--layer-port={port}")));
         if let Some((config, bin_dir)) = self.providers() {
             all.push(format!("--image-credential-provider-config={}", config.display()));
             all.push(format!("--image-credential-provider-bin-dir={}", bin_dir.display()));

@@ -5,14 +5,15 @@
 use crate::agent::wire;
 use anyhow::Context as _;
 use skiff_proto::fleet as pb;
-use skiff_runtime::image::{Digest, Named, architecture};
+use skiff_runtime::image::{Digest, Meter, Named};
 use skiff_runtime::{ImageRecord, ImageStore};
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
 
-const CHUNK_BYTES: usize = 1 << 20;
+/// A server holds about ten of them for each node that fetches.
+const CHUNK_BYTES: usize = 256 << 10;
 /// Chunks under way at once: what a slow disk or a slow network may hold in memory.
 const CHUNKS: usize = 4;
 
@@ -52,57 +53,81 @@ pub fn send_packed(
 pub async fn take<T: Send + 'static>(
     store: &ImageStore,
     chunks: mpsc::Receiver<pb::ImageChunk>,
-    read: ReadArchive<T>,
+    read: impl FnOnce(&ImageStore, ChunkReader) -> skiff_runtime::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {
     let store = store.clone();
     let reader = ChunkReader { chunks, current: bytes::Bytes::new() };
     Ok(tokio::task::spawn_blocking(move || read(&store, reader)).await??)
 }
 
-/// What becomes of an archive.
-type ReadArchive<T> = fn(&ImageStore, ChunkReader) -> skiff_runtime::Result<T>;
-
-/// Copies an image that the server behind `channel` keeps (and told of, when it was asked for this one) into `store`, to be run here.
+/// Copies an image that the server behind `channel` keeps (and told of, when it was asked for this one) into `store`, packed and unpacked.
 pub async fn fetch(store: &ImageStore, channel: Channel, kept: &pb::ImageRecord) -> anyhow::Result<Vec<ImageRecord>> {
+    // What is here now must be here still when the rest has come.
     let _writing = store.writing();
-    let without =
-        |spared| fetch_by(store, channel.clone(), kept, spared, architecture(), |store, archive| store.import(archive));
-    let unpacked = store.unpacked_blobs();
-    let spares = unpacked.iter().any(|blob| kept.blobs.contains(&blob.to_string()));
-    match without(unpacked).await {
-        // Another image may have lied about what a blob holds: that must not keep this one away.
-        Err(_) if spares => without(BTreeSet::new()).await,
-        fetched => fetched,
-    }
+    let request = request(kept, store.architecture(), |blob| store.blob_bytes(blob).is_none());
+    receive(store, channel, request, None, |store, archive| store.import(archive)).await
 }
 
 /// The same for everything that its name stands for, to be kept for others.
 pub async fn fetch_packed(store: &ImageStore, channel: Channel, kept: &pb::ImageRecord) -> anyhow::Result<Vec<Named>> {
-    fetch_by(store, channel, kept, BTreeSet::new(), "", |store, archive| store.take_in(archive)).await
+    let _writing = store.writing();
+    let request = request(kept, "", |blob| store.blob_bytes(blob).is_none());
+    receive(store, channel, request, None, |store, archive| store.take_in(archive)).await
 }
 
-async fn fetch_by<T: Send + 'static>(
+/// The same for a node: the server says what the image is, other nodes give the layers that they have, and the server the rest.
+pub async fn fetch_unpacked(
     store: &ImageStore,
     channel: Channel,
     kept: &pb::ImageRecord,
-    spared: BTreeSet<Digest>,
-    architecture: &str,
-    read: ReadArchive<T>,
-) -> anyhow::Result<T> {
-    // What is here now must be here still when the rest has come.
-    let _writing = store.writing();
-    let is_here = |text: &&String| {
-        Digest::parse(text).is_ok_and(|blob| spared.contains(&blob) || store.blob_bytes(&blob).is_some())
+    meter: &Meter<'_>,
+) -> anyhow::Result<ImageRecord> {
+    let (writing, architecture) = (store.writing(), store.architecture());
+    // An older server names an index, and not which of the blobs is the manifest: all of them come then.
+    let is_told = kept.blobs.contains(&kept.manifest);
+    let documents =
+        request(kept, architecture, |blob| !is_told || blob.as_str() == kept.manifest || blob.as_str() == kept.digest);
+    let mut named = receive(store, channel.clone(), documents, None, |store, archive| store.take_in(archive)).await?;
+    let (manifest, names) = named.pop().context("the server sent no image")?;
+    let missing = store.ask_peers(&manifest, meter).await?;
+    if !missing.is_empty() {
+        let rest = request(kept, architecture, |blob| missing.iter().any(|layer| layer.blob == *blob));
+        receive(store, channel, rest, Some(meter), move |store, archive| store.take_layers(archive, &missing)).await?;
+        meter.count(|progress| progress.layers = progress.layers_total);
+    }
+    let store = store.clone();
+    let add = move || {
+        // It goes on when nobody waits for it any more.
+        let _writing = writing;
+        store.add(&manifest, &names)
     };
-    let request = pb::ImageRequest {
+    Ok(tokio::task::spawn_blocking(add).await??)
+}
+
+fn request(kept: &pb::ImageRecord, architecture: &str, is_wanted: impl Fn(&Digest) -> bool) -> pb::ImageRequest {
+    let spared = kept.blobs.iter().filter(|text| Digest::parse(text).is_ok_and(|blob| !is_wanted(&blob)));
+    pb::ImageRequest {
         reference: kept.reference.clone(),
-        have: kept.blobs.iter().filter(is_here).cloned().collect(),
+        have: spared.cloned().collect(),
         architecture: architecture.to_owned(),
-    };
+    }
+}
+
+async fn receive<T: Send + 'static>(
+    store: &ImageStore,
+    channel: Channel,
+    request: pb::ImageRequest,
+    meter: Option<&Meter<'_>>,
+    read: impl FnOnce(&ImageStore, ChunkReader) -> skiff_runtime::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    let reference = request.reference.clone();
     let mut stream = wire::client(channel).image(request).await?.into_inner();
     let (send, receive) = mpsc::channel(CHUNKS);
     let copy = async move {
         while let Some(chunk) = stream.message().await? {
+            if let Some(meter) = meter {
+                meter.count(|progress| progress.bytes += chunk.data.len() as u64);
+            }
             if send.send(chunk).await.is_err() {
                 break;
             }
@@ -110,7 +135,7 @@ async fn fetch_by<T: Send + 'static>(
         Ok::<_, tonic::Status>(())
     };
     let (copied, taken) = tokio::join!(copy, take(store, receive, read));
-    copied.with_context(|| format!("receiving the image {}", kept.reference))?;
+    copied.with_context(|| format!("receiving the image {reference}"))?;
     taken
 }
 

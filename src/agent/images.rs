@@ -7,10 +7,12 @@ use futures_util::future::BoxFuture;
 use serde_json::json;
 use skiff_pods::{EnsuredImage, ImageError, ImageSource, PullPolicy, RegistryImages};
 use skiff_proto::fleet as pb;
+use skiff_runtime::image::{Meter, Progress};
 use skiff_runtime::{ImageRecord, ImageStore};
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// How names begin that no other registry has.
 const OWN: &str = "skiff.local/";
@@ -54,6 +56,7 @@ impl ImageSource for ClusterImages {
         image: String,
         policy: PullPolicy,
         pull_configs: Vec<Vec<u8>>,
+        progress: watch::Sender<Progress>,
     ) -> BoxFuture<'static, Result<EnsuredImage, ImageError>> {
         let (store, registry, link, transfer) =
             (self.store.clone(), self.registry.clone(), self.link.clone(), self.transfer.clone());
@@ -64,10 +67,13 @@ impl ImageSource for ClusterImages {
                 // What was imported into the cluster needs no registry, whatever the policy says.
                 if here.is_none() || policy == PullPolicy::Always {
                     let here_is_none = here.is_none();
-                    match from_cluster(&store, &link, &image, here.map(|i| i.id.to_string())).await {
-                        Kept::Here => return registry.ensure(image, PullPolicy::IfNotPresent, pull_configs).await,
+                    match from_cluster(&store, &link, &image, here.map(|i| i.id.to_string()), &progress).await {
+                        Kept::Here => {
+                            return registry.ensure(image, PullPolicy::IfNotPresent, pull_configs, progress).await;
+                        }
                         Kept::Fetched => {
-                            let found = registry.ensure(image, PullPolicy::IfNotPresent, pull_configs).await?;
+                            let found =
+                                registry.ensure(image, PullPolicy::IfNotPresent, pull_configs, progress).await?;
                             return Ok(EnsuredImage { present: false, ..found });
                         }
                         Kept::No if here_is_none && image.starts_with(OWN) => {
@@ -75,11 +81,13 @@ impl ImageSource for ClusterImages {
                                 "the cluster keeps no such image; `skiff image ls` lists those that it keeps".into();
                             return Err(ImageError::Pull { image, why });
                         }
-                        Kept::No => {}
+                        Kept::Failed(error @ ImageError::NoRoom { .. }) => return Err(error),
+                        Kept::Failed(error) if image.starts_with(OWN) => return Err(error),
+                        Kept::No | Kept::Failed(_) => {}
                     }
                 }
             }
-            registry.ensure(image, policy, pull_configs).await
+            registry.ensure(image, policy, pull_configs, progress).await
         })
     }
 }
@@ -90,12 +98,22 @@ enum Kept {
     Here,
     /// It does, and this node has it now.
     Fetched,
+    /// It does, and it did not come.
+    Failed(ImageError),
     No,
 }
 
 /// Brings the image here as the first server that keeps it has it. `here` is the identity of what this node has under that name: an import of
 /// the same name may have replaced it.
-async fn from_cluster(store: &ImageStore, link: &Link, image: &str, here: Option<String>) -> Kept {
+async fn from_cluster(
+    store: &ImageStore,
+    link: &Link,
+    image: &str,
+    here: Option<String>,
+    progress: &watch::Sender<Progress>,
+) -> Kept {
+    let tell = |now| progress.send_modify(|told| *told = now);
+    let mut outcome = Kept::No;
     for addr in link.servers() {
         let Ok(channel) = link.channel(&addr) else { continue };
         let request = pb::ImageRequest {
@@ -108,10 +126,15 @@ async fn from_cluster(store: &ImageStore, link: &Link, image: &str, here: Option
         if here.as_ref() == Some(&kept.digest) {
             return Kept::Here;
         }
-        match transfer::fetch(store, channel, &kept).await {
-            Ok(_) => return Kept::Fetched,
-            Err(e) => tracing::warn!(addr, image, "taking an image from a server failed: {e:#}"),
+        let Err(error) = transfer::fetch_unpacked(store, channel, &kept, &Meter::new(&tell)).await else {
+            return Kept::Fetched;
+        };
+        tracing::warn!(addr, image, "taking an image from a server failed: {error:#}");
+        let image = image.to_owned();
+        if error.downcast_ref().is_some_and(skiff_runtime::Error::is_disk_full) {
+            return Kept::Failed(ImageError::NoRoom { image, why: error.to_string() });
         }
+        outcome = Kept::Failed(ImageError::Pull { image, why: format!("{error:#}") });
     }
-    Kept::No
+    outcome
 }

@@ -22,6 +22,7 @@ mod link;
 mod machine;
 mod names;
 mod outside;
+mod peers;
 mod reached;
 mod removed;
 mod streams;
@@ -137,6 +138,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let link = link::Link::start(dir.clone(), enrolled, machine.clone(), token)?;
     let welcome = link.welcome(&dir).await?;
     let network = wiring::network(&options, &dir, &node_ips, &welcome).await?;
+    peers::start(runtime.images(), &link, &options.node, (node_ips[0], options.registries.layer_port())).await?;
     let (desired_in, desired) = watch::channel(Arc::default());
     let (reports_in, reports) = mpsc::channel(1024);
     let deps = PodsDeps {

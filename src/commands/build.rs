@@ -45,7 +45,7 @@ pub struct BuildArgs {
     /// Fetch images to build on anew, also those that are here
     #[arg(long)]
     pull: bool,
-    /// The platform; only this machine's can be built
+    /// The platform, such as linux/arm64; RUN works only in stages of this machine's
     #[arg(long)]
     platform: Option<String>,
     /// A label, NAME=VALUE
@@ -155,7 +155,7 @@ impl ImageSource for Cluster {
     async fn fetch(&self, store: &ImageStore, name: &str) -> bool {
         let bring = async {
             let channel = Api::from_environment()?.grpc()?;
-            let architecture = skiff_runtime::image::architecture().to_owned();
+            let architecture = store.architecture().to_owned();
             let request = pb::ImageRequest { reference: name.to_owned(), architecture, ..Default::default() };
             let mut client = wire::client(channel.clone());
             let kept = tokio::time::timeout(CLUSTER_MAX, client.images(request)).await??.into_inner().images;

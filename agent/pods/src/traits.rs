@@ -4,6 +4,8 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use futures_util::future::BoxFuture;
+use skiff_runtime::image::Progress;
+use tokio::sync::watch;
 
 /// Who a pod is.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -117,6 +119,14 @@ pub enum ImageError {
         /// As written.
         image: String,
     },
+    /// `ErrImagePull`, unless room can be made.
+    #[error("Failed to pull image {image:?}: {why}")]
+    NoRoom {
+        /// As written.
+        image: String,
+        /// How much is missing where.
+        why: String,
+    },
     /// `ErrImagePull`, later `ImagePullBackOff`.
     #[error("Failed to pull image {image:?}: {why}")]
     Pull {
@@ -133,7 +143,7 @@ impl ImageError {
         match self {
             ImageError::InvalidName { .. } => "InvalidImageName",
             ImageError::NeverPull { .. } | ImageError::NotYours { .. } => "ErrImageNeverPull",
-            ImageError::Pull { .. } => "ErrImagePull",
+            ImageError::Pull { .. } | ImageError::NoRoom { .. } => "ErrImagePull",
         }
     }
 
@@ -142,7 +152,7 @@ impl ImageError {
         match self {
             ImageError::InvalidName { .. } => "InspectFailed",
             ImageError::NeverPull { .. } | ImageError::NotYours { .. } => "ErrImageNeverPull",
-            ImageError::Pull { .. } => "Failed",
+            ImageError::Pull { .. } | ImageError::NoRoom { .. } => "Failed",
         }
     }
 }
@@ -155,5 +165,6 @@ pub trait ImageSource: Send + Sync + 'static {
         image: String,
         policy: PullPolicy,
         pull_configs: Vec<Vec<u8>>,
+        progress: watch::Sender<Progress>,
     ) -> BoxFuture<'static, Result<EnsuredImage, ImageError>>;
 }

@@ -22,6 +22,9 @@ const PROXIES: [&str; 10] = [
     "all_proxy",
 ];
 
+/// Those that an index tells apart without a variant.
+const ARCHITECTURES: [&str; 6] = ["amd64", "arm64", "386", "ppc64le", "riscv64", "s390x"];
+
 /// Arguments of a build.
 #[derive(Debug, Clone, Default)]
 pub struct Arguments {
@@ -34,14 +37,15 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// `platform`: as [`platform`] has it.
-    pub fn new(given: BTreeMap<String, String>, platform: &str, escape: char) -> Arguments {
-        let (os, architecture) = platform.split_once('/').unwrap_or((platform, ""));
-        let parts = [("PLATFORM", platform), ("OS", os), ("ARCH", architecture), ("VARIANT", "")];
-        let global = ["TARGET", "BUILD"]
-            .iter()
-            .flat_map(|who| parts.iter().map(move |(part, value)| (format!("{who}{part}"), (*value).to_owned())));
-        Arguments { given, global: global.collect(), escape }
+    /// `target`: the platform that is built for, `linux/arm64`.
+    pub fn new(given: BTreeMap<String, String>, target: &str, escape: char) -> Arguments {
+        let mut global = BTreeMap::new();
+        for (who, platform) in [("TARGET", target), ("BUILD", platform().as_str())] {
+            let (os, architecture) = platform.split_once('/').unwrap_or((platform, ""));
+            let parts = [("PLATFORM", platform), ("OS", os), ("ARCH", architecture), ("VARIANT", "")];
+            global.extend(parts.map(|(part, value)| (format!("{who}{part}"), value.to_owned())));
+        }
+        Arguments { given, global, escape }
     }
 
     /// Takes in an instruction that stands before the first `FROM`.
@@ -106,17 +110,21 @@ pub fn platform() -> String {
     format!("linux/{}", skiff_runtime::image::architecture())
 }
 
-/// Refuses what this machine cannot run. `linux/arm64/v8` is `linux/arm64`.
+/// The architecture of a platform. `linux/arm64/v8` is `linux/arm64`.
 ///
 /// # Errors
-/// It is another platform.
-pub fn check_platform(wanted: &str) -> std::result::Result<(), String> {
-    let own = platform();
-    let plain = wanted.strip_suffix("/v8").filter(|_| own == "linux/arm64").unwrap_or(wanted);
-    if plain == own || plain == "local" {
-        return Ok(());
-    }
-    Err(format!("this machine builds for {own}, not for {wanted}: build on a machine of that platform"))
+/// It is not Linux, or a variant that images of the same architecture would be mistaken for.
+pub fn architecture_of(platform: &str) -> std::result::Result<&'static str, String> {
+    let own = skiff_runtime::image::architecture();
+    let wanted = match platform {
+        "local" => Some(own),
+        "linux/arm64/v8" => Some("arm64"),
+        other => other.strip_prefix("linux/"),
+    };
+    let found = ARCHITECTURES.into_iter().chain([own]).find(|known| Some(*known) == wanted);
+    found.ok_or_else(|| {
+        format!("an image is built for one of linux/{}; not for {platform}", ARCHITECTURES.join(", linux/"))
+    })
 }
 
 #[cfg(test)]
@@ -138,7 +146,7 @@ mod tests {
         }
         let error = arguments.declare_global(&file.instructions[2]).unwrap_err().to_string();
         assert!(error.starts_with("f:3: only ARG"), "{error}");
-        assert_eq!(arguments.expand("$A $B $C $D $BUILDPLATFORM").unwrap(), "given given  given-amd64 linux/amd64");
+        assert_eq!(arguments.expand("$A $B $C $D $TARGETPLATFORM").unwrap(), "given given  given-amd64 linux/amd64");
         assert_eq!(arguments.unused(&file.instructions), ["X"]);
         assert_eq!(arguments.proxies().collect::<Vec<_>>(), [("no_proxy", "*")]);
         // In a stage, a name alone has what holds for all.
@@ -148,9 +156,13 @@ mod tests {
     }
 
     #[test]
-    fn other_platforms_are_refused() {
-        assert_eq!(check_platform(&platform()), Ok(()));
-        assert!(check_platform("windows/amd64").unwrap_err().contains("windows/amd64"));
-        assert!(check_platform("linux/s390x").is_err());
+    fn platforms() {
+        let check = |platform: &str, expect| assert_eq!(architecture_of(platform).ok(), expect, "{platform}");
+        check("local", Some(skiff_runtime::image::architecture()));
+        check("linux/s390x", Some("s390x"));
+        check("linux/arm64/v8", Some("arm64"));
+        check("linux/arm/v7", None);
+        check("windows/amd64", None);
+        check("linux/amd64,linux/arm64", None);
     }
 }

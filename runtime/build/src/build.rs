@@ -11,7 +11,7 @@ use skiff_runtime::image::{Credentials, Digest, ImageName, LayerRecord};
 use skiff_runtime::{ImageRecord, ImageStore};
 use tokio::task::block_in_place;
 
-use crate::arguments::{Arguments, check_platform, platform};
+use crate::arguments::{Arguments, architecture_of, platform};
 use crate::builder::Builder;
 use crate::cache::{Entry, Key};
 use crate::configuration::Configuration;
@@ -83,9 +83,9 @@ pub async fn build(
     progress: &dyn Progress,
 ) -> Result<ImageRecord> {
     let names = options.names.iter().map(|name| tag(name)).collect::<Result<Vec<_>>>()?;
-    options.platform.as_deref().map_or(Ok(()), check_platform).map_err(Error::new)?;
+    let target = architecture_of(options.platform.as_deref().unwrap_or("local")).map_err(Error::new)?;
     let (context, file) = Context::open(&options.context, options.dockerfile.as_deref(), &builder.known_files())?;
-    let mut arguments = Arguments::new(options.arguments.clone(), &platform(), file.escape);
+    let mut arguments = Arguments::new(options.arguments.clone(), &format!("linux/{target}"), file.escape);
     for name in arguments.unused(&file.instructions) {
         progress
             .tell(Event::Warning(format!("the Dockerfile has no ARG {name}, so --build-arg {name} changes nothing")));
@@ -101,6 +101,7 @@ pub async fn build(
         context,
         arguments,
         plan,
+        target,
         done: BTreeMap::new(),
         made: Mutex::default(),
     };
@@ -129,6 +130,8 @@ struct Build<'a, O> {
     context: Context,
     arguments: Arguments,
     plan: Plan,
+    /// The architecture of stages that name none.
+    target: &'static str,
     /// Stages that are complete.
     done: BTreeMap<usize, State>,
     /// What the cache does not know to be on the disk yet.
@@ -149,9 +152,13 @@ impl<O: ImageSource> Build<'_, O> {
         let stage = self.plan.stages[number].clone();
         let place = stage.from.place.clone();
         let mut state = match &stage.base {
-            Base::Scratch => State::new(Configuration::scratch(), Vec::new()),
+            Base::Scratch => {
+                let mut configuration = Configuration::scratch();
+                configuration.architecture = self.architecture(number).into();
+                State::new(configuration, Vec::new())
+            }
             Base::Stage(below) => self.done.get(below).map(State::below).unwrap_or_default(),
-            Base::Image(name) => self.image(name).await.map_err(|error| error.at(&place))?,
+            Base::Image(name) => self.image(number, name).await.map_err(|error| error.at(&place))?,
         };
         let triggers = std::mem::take(&mut state.configuration.config.on_build);
         let mut instructions = Vec::new();
@@ -187,6 +194,13 @@ impl<O: ImageSource> Build<'_, O> {
             }
         }
         Ok(state)
+    }
+
+    fn architecture(&self, mut stage: usize) -> &'static str {
+        while let Base::Stage(below) = self.plan.stages[stage].base {
+            stage = below;
+        }
+        self.plan.stages[stage].architecture.unwrap_or(self.target)
     }
 
     fn label(&self, number: usize, stage: &Stage) -> Option<String> {
@@ -281,6 +295,11 @@ impl<O: ImageSource> Build<'_, O> {
     }
 
     async fn run(&self, stage: usize, state: &State, step: &RunStep) -> Result<(Entry, bool)> {
+        let (own, wanted) = (platform(), format!("linux/{}", self.architecture(stage)));
+        if own != wanted {
+            let advice = "do it in a stage FROM --platform=$BUILDPLATFORM, and COPY --from that";
+            return Err(Error::new(format!("this machine is {own}, and runs nothing for {wanted}: {advice}")));
+        }
         let mut key = Key::new("run", &state.layers, self.options.newest);
         key.step(step);
         let mut mounts = Vec::new();
@@ -322,15 +341,15 @@ impl<O: ImageSource> Build<'_, O> {
 
     /// The files of an earlier stage, or of an image.
     async fn layers_of(&self, stage: usize, name: &str) -> Result<Vec<LayerRecord>> {
-        let Some(number) = self.plan.find(name, stage) else { return Ok(self.image(name).await?.layers) };
+        let Some(number) = self.plan.find(name, stage) else { return Ok(self.image(stage, name).await?.layers) };
         // Only a trigger of the image below can ask for a stage that the plan knows nothing of.
         let why = || Error::new(format!("the stage {name} is not built, because nothing in this Dockerfile needs it"));
         self.done.get(&number).map(|state| state.layers.clone()).ok_or_else(why)
     }
 
     /// An image from this machine, from others who have it, or from its registry.
-    async fn image(&self, name: &str) -> Result<State> {
-        let store = self.builder.images();
+    async fn image(&self, stage: usize, name: &str) -> Result<State> {
+        let store = &self.builder.images().of_architecture(self.architecture(stage));
         let mut found = if self.options.pull { None } else { store.resolve(name) };
         if found.is_none() && self.elsewhere.fetch(store, name).await {
             found = store.resolve(name);
@@ -351,7 +370,8 @@ impl<O: ImageSource> Build<'_, O> {
     }
 
     fn finish(&self, mut state: State, names: &[ImageName]) -> Result<ImageRecord> {
-        let store = self.builder.images();
+        let architecture = self.plan.needed.last().map_or(self.target, |last| self.architecture(*last));
+        let store = self.builder.images().of_architecture(architecture);
         state.configuration.config.labels.extend(self.options.labels.clone());
         if state.layers.is_empty() {
             // Stores and runtimes want one.

@@ -8,7 +8,7 @@
 //!                 layer         what they wrote becomes a layer
 //! ```
 //!
-//! Deliberately absent: other platforms than this machine's, and advice on style.
+//! Deliberately absent: emulation of other platforms, and advice on style.
 
 mod archive;
 mod arguments;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::arguments::{Arguments, check_platform};
+use crate::arguments::{Arguments, architecture_of};
 use crate::dockerfile::{Dockerfile, Instruction, Kind};
 use crate::error::{Error, Result};
 use crate::mounts;
@@ -25,6 +25,8 @@ pub struct Stage {
     pub name: Option<String>,
     /// What it is made from.
     pub base: Base,
+    /// By `--platform`.
+    pub architecture: Option<&'static str>,
     /// Its `FROM`.
     pub from: Instruction,
     /// What follows.
@@ -50,10 +52,12 @@ impl Plan {
         for instruction in file.instructions {
             match (&instruction.kind, plan.stages.last_mut()) {
                 (Kind::From { image, platform, name }, _) => {
-                    let base = plan.base(arguments, image, platform.as_deref());
-                    let base = base.map_err(|why| Error::new(why).at(&instruction.place))?;
+                    let wrong = |why: String| Error::new(why).at(&instruction.place);
+                    let base = plan.base(arguments, image).map_err(wrong)?;
+                    let architecture = platform.as_ref().map(|text| architecture_of(&arguments.expand(text)?));
+                    let architecture = architecture.transpose().map_err(wrong)?;
                     let name = name.clone();
-                    plan.stages.push(Stage { name, base, from: instruction, instructions: Vec::new() });
+                    plan.stages.push(Stage { name, base, architecture, from: instruction, instructions: Vec::new() });
                 }
                 (_, Some(stage)) => stage.instructions.push(instruction),
                 (_, None) => arguments.declare_global(&instruction)?,
@@ -70,10 +74,7 @@ impl Plan {
         Ok(plan)
     }
 
-    fn base(&self, arguments: &Arguments, image: &str, platform: Option<&str>) -> std::result::Result<Base, String> {
-        if let Some(platform) = platform {
-            check_platform(&arguments.expand(platform)?)?;
-        }
+    fn base(&self, arguments: &Arguments, image: &str) -> std::result::Result<Base, String> {
         let name = arguments.expand(image)?;
         if name.is_empty() {
             return Err(format!("{image} is empty: its variable needs an ARG with a value before the first FROM"));

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-use super::digest::Digest;
+use super::digest::{Digest, Hashing};
 use super::guard::{CONTENT_BYTES_MAX, Guard};
 use super::index::ImageRecord;
 use super::name::ImageName;
@@ -66,7 +66,7 @@ impl ImageStore {
         if let Some(index) = parts.document::<Manifest>("index.json")? {
             for (name, _) in parts.files.iter().filter(|(name, _)| name.starts_with("blobs/sha256")) {
                 let digest = Digest::parse(&format!("sha256:{}", file_name(name)))?;
-                self.put_blob(parts.open(name)?, Some(&digest))?;
+                self.keep_part(&parts, name, Some(&digest))?;
             }
             return self.read_layout(&index);
         }
@@ -76,6 +76,18 @@ impl ImageStore {
         Err(format_error(
             "it has neither index.json nor manifest.json; write it with `docker save` or as an OCI archive",
         ))
+    }
+
+    /// Makes a blob of a part without writing it again; its digest and length.
+    fn keep_part(&self, parts: &Parts, name: &Path, expected: Option<&Digest>) -> Result<(Digest, u64)> {
+        let Part { place, digest, bytes } = parts.find(name)?;
+        // By a second name, for it may be asked for again.
+        let link = place.with_extension("blob");
+        fs::hard_link(place, &link).context(on("make", &link))?;
+        let kept = self.keep_blob(&link, digest.clone(), expected);
+        // It stays where the blob is this very file already.
+        let _ = fs::remove_file(&link);
+        Ok((kept?, *bytes))
     }
 
     fn read_layout(&self, index: &Manifest) -> Result<Vec<Named>> {
@@ -98,11 +110,11 @@ impl ImageStore {
     }
 
     fn take_saved(&self, parts: &Parts, image: &SavedImage) -> Result<Named> {
-        let (config, config_bytes) = self.put_blob(parts.open(&image.config)?, None)?;
+        let (config, config_bytes) = self.keep_part(parts, image.config.as_ref(), None)?;
         let blob: ConfigBlob = self.document(&config)?;
         let mut layers = Vec::new();
         for (index, name) in image.layers.iter().enumerate() {
-            let (digest, size) = self.put_blob(parts.open(name)?, None)?;
+            let (digest, size) = self.keep_part(parts, name.as_ref(), None)?;
             let plain = blob.rootfs.diff_ids.get(index).is_some_and(|diff_id| diff_id == digest.as_str());
             let media_type = if plain { LAYER_TYPE.to_owned() } else { format!("{LAYER_TYPE}+gzip") };
             layers.push(Descriptor { media_type, digest: digest.to_string(), size, ..Descriptor::default() });
@@ -219,7 +231,14 @@ fn no_archive() -> Error {
 
 /// An archive's regular files, under numbers; links in it are names for the same file.
 struct Parts {
-    files: BTreeMap<PathBuf, PathBuf>,
+    files: BTreeMap<PathBuf, Part>,
+}
+
+#[derive(Clone)]
+struct Part {
+    place: PathBuf,
+    digest: Digest,
+    bytes: u64,
 }
 
 impl Parts {
@@ -243,13 +262,15 @@ impl Parts {
             match (entry.header().entry_type(), link) {
                 (tar::EntryType::Regular, _) => {
                     let place = dir.join(number.to_string());
-                    let mut file = fs::File::create(&place).context(on("write", &place))?;
-                    let most = room_bytes.saturating_add(1);
-                    let written = io::copy(&mut (&mut entry).take(most), &mut file).context(on("write", &place))?;
+                    let file = fs::File::create(&place).context(on("write", &place))?;
+                    let mut file = io::BufWriter::with_capacity(1 << 18, file);
+                    let mut content = Hashing::new((&mut entry).take(room_bytes.saturating_add(1)));
+                    io::copy(&mut content, &mut file).and_then(|_| file.flush()).context(on("write", &place))?;
+                    let (_, digest, bytes) = content.finish();
                     room_bytes = room_bytes
-                        .checked_sub(written)
+                        .checked_sub(bytes)
                         .ok_or_else(|| format_error(&format!("it has more than {CONTENT_BYTES_MAX} bytes")))?;
-                    files.insert(name, place);
+                    files.insert(name, Part { place, digest, bytes });
                 }
                 (tar::EntryType::Symlink, Some(link)) => {
                     let target = sys::clean(&name.parent().unwrap_or(Path::new("")).join(link));
@@ -267,10 +288,13 @@ impl Parts {
         Ok(Parts { files })
     }
 
-    fn open(&self, name: impl AsRef<Path>) -> Result<fs::File> {
-        let name = name.as_ref();
-        let place = self.files.get(&sys::clean(name));
-        let place = place.ok_or_else(|| format_error(&format!("{} is named but not in it", name.display())))?;
+    fn find(&self, name: &Path) -> Result<&Part> {
+        let part = self.files.get(&sys::clean(name));
+        part.ok_or_else(|| format_error(&format!("{} is named but not in it", name.display())))
+    }
+
+    fn open(&self, name: &str) -> Result<fs::File> {
+        let place = &self.find(name.as_ref())?.place;
         fs::File::open(place).context(on("read", place))
     }
 

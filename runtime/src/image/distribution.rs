@@ -116,6 +116,11 @@ impl Repository {
         Repository { actions: "pull,push", ..self }
     }
 
+    /// Whether what it gives may be for somebody's eyes only.
+    pub fn has_password(&self) -> bool {
+        self.credentials.is_some()
+    }
+
     /// Signs in, where the registry wants that.
     pub async fn sign_in(&self) -> Result<(), Fault> {
         let response = self.send(self.client.get(format!("{}/", self.base))).await?;

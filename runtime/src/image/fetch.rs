@@ -2,7 +2,6 @@
 //! others are still on their way.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use futures_util::TryStreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -13,10 +12,11 @@ use super::distribution::{Fault, Repository};
 use super::document::decode;
 use super::download::download;
 use super::index::LayerRecord;
-use super::layers::Unpacked;
+use super::layers::{Audience, Unpacked};
 use super::name::ImageName;
+use super::progress::{Meter, Progress};
 use super::store::{DOCUMENT_BYTES_MAX, ImageStore};
-use super::{Descriptor, Manifest, architecture, blocking, choose};
+use super::{Descriptor, Manifest, blocking, choose_for};
 
 /// Blobs that are fetched at the same time.
 const FETCHES_MAX: usize = 3;
@@ -32,19 +32,6 @@ const ACCEPTED: [&str; 4] = [
     "application/vnd.docker.distribution.manifest.list.v2+json",
     "application/vnd.docker.distribution.manifest.v2+json",
 ];
-
-/// How far a pull has come with the layers that were not here.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Progress {
-    /// Those that have come.
-    pub layers: u64,
-    /// All of them.
-    pub layers_total: u64,
-    /// Packed bytes that have come.
-    pub bytes: u64,
-    /// All of them.
-    pub bytes_total: u64,
-}
 
 /// What is wanted.
 pub struct Fetch<'a> {
@@ -88,7 +75,8 @@ impl Fetch<'_> {
         if manifest.manifests.is_empty() {
             return Ok((text, manifest));
         }
-        let chosen = choose(&manifest.manifests).ok_or(Fault::NoVariant(architecture()))?;
+        let architecture = self.store.architecture();
+        let chosen = choose_for(&manifest.manifests, architecture).ok_or(Fault::NoVariant(architecture))?;
         self.manifest(repository, Some(&Digest::parse(&chosen.digest)?)).await
     }
 
@@ -105,17 +93,8 @@ impl Fetch<'_> {
     async fn layers(&self, repository: &Repository, layers: Layers) -> Result<(), Fault> {
         let absent = layers.iter().filter(|(blob, _)| !self.store.has_blob(blob));
         let absent: &BTreeMap<Digest, u64> = &absent.map(|(blob, (size, _))| (blob.clone(), *size)).collect();
-        let all =
-            Progress { layers_total: absent.len() as u64, bytes_total: absent.values().sum(), ..Progress::default() };
-        self.store.need_room(all.bytes_total)?;
-        let progress = Mutex::new(all);
-        let count = &|layers: u64, bytes: u64| {
-            let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
-            progress.layers += layers;
-            progress.bytes += bytes;
-            (self.tell)(*progress);
-        };
-        count(0, 0);
+        let meter = &Meter::new(self.tell);
+        self.store.need_room(meter.begin(absent.values().copied()))?;
         let (fetches, unpacks) = (&Semaphore::new(FETCHES_MAX), &Semaphore::new(UNPACKS_MAX));
         let mut layers = Vec::from_iter(layers);
         // The longest first: the others are done while it is.
@@ -123,14 +102,23 @@ impl Fetch<'_> {
         let mut work = FuturesUnordered::new();
         for (blob, (size, record)) in layers {
             work.push(async move {
+                // A blob that is here may have come by somebody's password.
+                let is_open = absent.contains_key(&blob) && !repository.has_password();
+                let audience = if is_open { Audience::Nodes } else { Audience::ThisNode };
                 if absent.contains_key(&blob) {
                     let _slot = fetches.acquire().await;
-                    download(self.store, repository, (&blob, size), &|bytes| count(0, bytes)).await?;
-                    count(1, 0);
+                    if let Some(record) = &record
+                        && let Some(unpacked) = self.store.of_a_peer(record, size, audience, meter).await
+                    {
+                        return Ok(Some(unpacked));
+                    }
+                    let came = |bytes: u64| meter.count(|progress| progress.bytes += bytes);
+                    download(self.store, repository, (&blob, size), &came).await?;
+                    meter.count(|progress| progress.layers += 1);
                 }
                 let Some(record) = record else { return Ok(None) };
                 let (_slot, store) = (unpacks.acquire().await, self.store.clone());
-                Ok::<_, Fault>(blocking(move || store.unpack_beside(&record)).await?)
+                Ok::<_, Fault>(blocking(move || store.unpack_beside(&record, audience)).await?)
             });
         }
         let mut ready = Ready::default();

@@ -1,17 +1,20 @@
 //! What a machine's administrator says about registries: who signs for one, whether it has TLS at all, and who is asked in its place.
 //!
-//! Each registry has a folder, `HOST` or `HOST:PORT`, with the files `ca.crt` and `mirrors`. They are read for each pull, so that a pod that waits for
+//! Each registry has a folder, `HOST` or `HOST:PORT`, with the files `ca.crt` and `mirrors`; a mirror's may have `password`. They are read for each pull, so that a pod that waits for
 //! its image gets it as soon as the file is there.
 
 use std::io::{self, Read};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use reqwest::Url;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
+use super::credentials::Credentials;
 use super::name::ImageName;
+use super::peers::Peers;
 use super::providers::Providers;
 use crate::error::{Context, Error, Result, on};
 
@@ -30,6 +33,8 @@ pub struct Hosts {
     pub authorities: Vec<(String, CertificateDer<'static>)>,
     /// Who knows the machine's own passwords.
     pub providers: Providers,
+    /// Who is asked for layers before anybody else.
+    pub peers: Option<Arc<dyn Peers>>,
 }
 
 /// A repository at a registry, or at a mirror of it.
@@ -63,6 +68,14 @@ impl Hosts {
             }
         }
         Ok(all)
+    }
+
+    /// With what this machine signs in at a mirror.
+    pub fn password_of(&self, mirror: &Endpoint) -> Result<Option<Credentials>> {
+        let Some((path, text)) = self.files(&mirror.host, "password")?.into_iter().next() else { return Ok(None) };
+        let wrong = || Error::Format { what: path.display().to_string(), why: "it must hold USER:PASSWORD".into() };
+        let (username, password) = text.trim_end_matches(['\r', '\n']).split_once(':').ok_or_else(wrong)?;
+        Ok(Some(Credentials { username: username.into(), password: password.into() }))
     }
 
     /// Trusts the authorities in a file (PEM) for one registry.

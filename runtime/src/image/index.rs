@@ -41,6 +41,9 @@ pub struct ImageRecord {
     /// here is open to everybody: the image was imported, or an older version pulled it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pulled: BTreeMap<String, Access>,
+    /// Its architecture, where that is not this machine's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub foreign: Option<String>,
 }
 
 /// With what an image was pulled from a repository.
@@ -93,8 +96,8 @@ impl Index {
             .filter(|name| name.tag.is_some())
             .map(|name| ImageName { digest: None, ..(*name).clone() }.to_string())
             .collect();
-        for image in images.iter_mut().filter(|image| image.id != record.id) {
-            // A name points to one image: the newest.
+        for image in images.iter_mut().filter(|image| image.id != record.id && image.foreign == record.foreign) {
+            // A name points to one image of an architecture: the newest.
             image.names.retain(|name| !full.contains(name));
         }
         let index = match images.iter().position(|image| image.id == record.id) {

@@ -23,12 +23,16 @@ mod index;
 mod layers;
 mod name;
 mod once;
+mod outline;
 mod packed;
+mod peers;
+mod progress;
 mod providers;
 mod push;
 mod reach;
 mod registry;
 mod room;
+mod sharing;
 mod store;
 mod tls;
 mod unpack;
@@ -41,10 +45,11 @@ pub use build::ImageBuilder;
 pub use commit::Scratch;
 pub use credentials::Credentials;
 pub use digest::Digest;
-pub use fetch::Progress;
 pub use index::{Access, ImageRecord, LayerRecord};
 pub use name::ImageName;
 pub use packed::{Content, Summary};
+pub use peers::{Offer, Peers};
+pub use progress::{Meter, Progress};
 pub use providers::Providers;
 pub use store::{Collected, ImageStore, Pin, Writing};
 pub use unpack::{decompress, extract};
@@ -177,11 +182,6 @@ pub fn architecture() -> &'static str {
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
     done.map_err(|error| Error::Helper(format!("the work on an image ended: {error}")))?
-}
-
-/// The entry of an index that this machine can run.
-fn choose(manifests: &[Descriptor]) -> Option<&Descriptor> {
-    choose_for(manifests, architecture())
 }
 
 /// The entry of an index that a machine of this architecture can run.

@@ -1,9 +1,8 @@
-//! A node keeps each layer once, unpacked: it hands images to nobody, so it has no use for a blob whose files it has.
+//! A node keeps each layer once, unpacked: it has no use for a blob whose files it has, and gives other nodes what it makes of these.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use super::digest::Digest;
 use super::index::LayerRecord;
 use super::store::ImageStore;
 
@@ -12,11 +11,6 @@ impl ImageStore {
     pub fn keep_unpacked_only(&self) {
         self.unpacked_only().store(true, Ordering::Relaxed);
         self.drop_packed(&self.all_layers());
-    }
-
-    /// Blobs that nobody need send, by what the images here say they hold.
-    pub fn unpacked_blobs(&self) -> BTreeSet<Digest> {
-        self.all_layers().into_iter().filter(|layer| self.does_without(layer)).map(|layer| layer.blob).collect()
     }
 
     /// Whether a layer's blob is of no use here.

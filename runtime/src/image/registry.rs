@@ -1,4 +1,4 @@
-//! Pulling an image: who is asked for it, in which order, and with which password. Mirrors come first, and never see the registry's password.
+//! Pulling an image: who is asked for it, in which order, and with which password. Mirrors come first, and see their own passwords only.
 
 use std::path::{Path, PathBuf};
 
@@ -7,10 +7,11 @@ use super::blocking;
 use super::credentials::Credentials;
 use super::digest::Digest;
 use super::distribution::{Fault, Repository};
-use super::fetch::{Fetch, Progress};
+use super::fetch::Fetch;
 use super::hosts::Endpoint;
 use super::index::{Access, ImageRecord};
 use super::name::ImageName;
+use super::progress::Progress;
 use super::providers::Providers;
 use super::room::explained;
 use super::store::ImageStore;
@@ -43,8 +44,18 @@ impl ImageStore {
 
     /// Fetches an image for this machine's architecture and takes it in. What is here is not fetched again.
     pub async fn pull(&self, image: &str, credentials: Option<&Credentials>) -> Result<ImageRecord> {
+        self.pull_telling(image, credentials, &|_| {}).await
+    }
+
+    /// The same; `tell` hears of every piece that comes.
+    pub async fn pull_telling(
+        &self,
+        image: &str,
+        credentials: Option<&Credentials>,
+        tell: &(dyn Fn(Progress) + Sync),
+    ) -> Result<ImageRecord> {
         let (name, writing) = (ImageName::parse(image)?, self.writing());
-        let fetch = Fetch { store: self, name: &name, unpacked: true, tell: &|_| {} };
+        let fetch = Fetch { store: self, name: &name, unpacked: true, tell };
         let digest = self.ask_around(&fetch, credentials).await?;
         let store = self.clone();
         let access = Access {
@@ -76,7 +87,7 @@ impl ImageStore {
         let (hosts, name) = (self.hosts().clone(), fetch.name);
         let mut notes = String::new();
         for mirror in hosts.mirrors(name)? {
-            match ask(fetch, &mirror, None).await {
+            match ask(fetch, &mirror, hosts.password_of(&mirror)?.as_ref()).await? {
                 Ok(manifest) => return Ok(manifest),
                 Err(Failure { why, .. }) => {
                     tracing::info!(mirror = mirror.host, "a mirror does not give {name}: {why}");
@@ -89,10 +100,10 @@ impl ImageStore {
             Some(own) => vec![own.clone()],
             None => hosts.providers.credentials(name, &mut notes).await,
         };
-        let mut fetched = ask(fetch, &origin, passwords.first()).await;
+        let mut fetched = ask(fetch, &origin, passwords.first()).await?;
         for password in passwords.iter().skip(1) {
             if fetched.is_err() {
-                fetched = ask(fetch, &origin, Some(password)).await.or(fetched);
+                fetched = ask(fetch, &origin, Some(password)).await?.or(fetched);
             }
         }
         fetched.map_err(|Failure { why, not_found }| Error::Pull {
@@ -103,15 +114,18 @@ impl ImageStore {
     }
 }
 
+/// A full disk is an error: it is of no use to ask anybody else then.
 async fn ask(
     fetch: &Fetch<'_>,
     at: &Endpoint,
     credentials: Option<&Credentials>,
-) -> std::result::Result<Digest, Failure> {
+) -> Result<std::result::Result<Digest, Failure>> {
     let fetched = async { fetch.from(&Repository::new(at, credentials.cloned())?).await };
     let attempt = Attempt { registry: &at.host, with_password: credentials.is_some(), pushing: false };
-    fetched.await.map_err(|fault| match fault {
-        Fault::Store(error) => Failure { why: explained(error, fetch.store.dir()).to_string(), not_found: false },
-        fault => Failure { why: told(attempt, &fault), not_found: fault.is_not_found() },
+    Ok(match fetched.await {
+        Ok(manifest) => Ok(manifest),
+        Err(Fault::Store(error)) if error.is_disk_full() => return Err(explained(error, fetch.store.dir())),
+        Err(Fault::Store(error)) => Err(Failure { why: error.to_string(), not_found: false }),
+        Err(fault) => Err(Failure { why: told(attempt, &fault), not_found: fault.is_not_found() }),
     })
 }

@@ -48,8 +48,9 @@ impl ImageStore {
 
 /// Says what to do, if an error means that the disk of the store in `dir` is full.
 pub fn explained(error: Error, dir: &Path) -> Error {
+    let is_full = error.is_disk_full();
     match error {
-        Error::Io { what, source } if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+        Error::Io { what, source } if is_full => {
             let advice = "free some (`skiff image rm` removes what servers keep), or put --data-dir on a larger disk";
             let text = format!("no space is left for images in {}; {advice}", dir.display());
             Error::Io { what, source: std::io::Error::new(source.kind(), text) }

@@ -21,7 +21,7 @@ use super::document::decode;
 use super::hosts::Hosts;
 use super::index::{Access, ImageRecord, Index, IndexFile, LayerRecord};
 use super::name::ImageName;
-use super::{ConfigBlob, Manifest, architecture, choose};
+use super::{ConfigBlob, Manifest, architecture, choose_for};
 use crate::error::{Context, Error, Result, on};
 use crate::owned::{OwnDir, turn};
 use crate::private;
@@ -46,6 +46,8 @@ pub struct Collected {
 #[derive(Clone)]
 pub struct ImageStore {
     inner: Arc<Inner>,
+    /// Whose images names mean, and are taken in.
+    architecture: &'static str,
 }
 
 struct Inner {
@@ -114,7 +116,7 @@ impl ImageStore {
     /// Opens a store, making its directories when absent. `insecure`: registries (`host:port`) without TLS.
     pub fn open(dir: &Path, insecure: &[String]) -> Result<ImageStore> {
         private::dir(dir).context(on("make", dir))?;
-        for name in ["blobs/sha256", "layers", "tmp"] {
+        for name in ["blobs/sha256", "layers", "outlines", "tmp"] {
             let dir = dir.join(name);
             fs::create_dir_all(&dir).context(on("make", &dir))?;
         }
@@ -132,7 +134,21 @@ impl ImageStore {
             left: AtomicU64::default(),
             unpacked_only: AtomicBool::default(),
         };
-        Ok(ImageStore { inner: Arc::new(inner) })
+        Ok(ImageStore { inner: Arc::new(inner), architecture: architecture() })
+    }
+
+    /// The same store for the images of another architecture (`arm64`), which have names of their own: to be built on, not to be run.
+    pub fn of_architecture(&self, architecture: &'static str) -> ImageStore {
+        ImageStore { inner: self.inner.clone(), architecture }
+    }
+
+    /// This machine's, unless [`ImageStore::of_architecture`] said another.
+    pub fn architecture(&self) -> &'static str {
+        self.architecture
+    }
+
+    fn foreign(&self) -> Option<&'static str> {
+        Some(self.architecture).filter(|own| *own != architecture())
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -186,6 +202,11 @@ impl ImageStore {
         self.inner.dir.join("layers")
     }
 
+    /// Where layers that other nodes may have keep their outlines, under the same names.
+    pub(super) fn outlines_dir(&self) -> PathBuf {
+        self.inner.dir.join("outlines")
+    }
+
     /// Every image, by name.
     pub fn list(&self) -> Vec<ImageRecord> {
         let mut images = self.newest().file.index.images.clone();
@@ -201,14 +222,15 @@ impl ImageStore {
             return Some(image.clone());
         }
         let name = ImageName::parse(text).ok()?;
+        let mut images = images.iter().filter(|image| image.foreign.as_deref() == self.foreign());
         let found = match &name.digest {
             Some(digest) => {
                 let full = format!("{}@{digest}", name.family());
-                images.iter().find(|image| image.repo_digests.contains(&full))
+                images.find(|image| image.repo_digests.contains(&full))
             }
             None => {
                 let full = name.to_string();
-                images.iter().find(|image| image.names.contains(&full))
+                images.find(|image| image.names.contains(&full))
             }
         };
         found.cloned()
@@ -259,7 +281,7 @@ impl ImageStore {
         self.keep_blob(temporary, digest, expected).map(|digest| (digest, bytes))
     }
 
-    fn keep_blob(&self, temporary: &Path, digest: Digest, expected: Option<&Digest>) -> Result<Digest> {
+    pub(super) fn keep_blob(&self, temporary: &Path, digest: Digest, expected: Option<&Digest>) -> Result<Digest> {
         if let Some(expected) = expected.filter(|expected| **expected != digest) {
             return Err(Error::Digest {
                 what: "a blob".into(),
@@ -324,12 +346,10 @@ impl ImageStore {
         let config = manifest.config.as_ref().ok_or_else(|| format("it names no configuration"))?;
         let id = Digest::parse(&config.digest)?;
         let blob: ConfigBlob = self.document(&id)?;
-        if !blob.architecture.is_empty() && (blob.architecture != architecture() || blob.os != "linux") {
+        if !blob.architecture.is_empty() && (blob.architecture != self.architecture || blob.os != "linux") {
             return Err(format(&format!(
-                "it is for {}/{}, and this machine is linux/{}",
-                blob.os,
-                blob.architecture,
-                architecture()
+                "it is for {}/{}, and one for linux/{} is needed",
+                blob.os, blob.architecture, self.architecture
             )));
         }
         if blob.rootfs.diff_ids.len() != manifest.layers.len() {
@@ -358,6 +378,7 @@ impl ImageStore {
             created: blob.created,
             config: blob.config,
             pulled: BTreeMap::new(),
+            foreign: self.foreign().map(str::to_owned),
         })
     }
 
@@ -366,9 +387,9 @@ impl ImageStore {
         if manifest.manifests.is_empty() || depth > 3 {
             return Ok((digest.clone(), manifest));
         }
-        let chosen = choose(&manifest.manifests).ok_or_else(|| Error::Format {
+        let chosen = choose_for(&manifest.manifests, self.architecture).ok_or_else(|| Error::Format {
             what: format!("the index {digest}"),
-            why: format!("it has no image for linux/{}", architecture()),
+            why: format!("it has no image for linux/{}", self.architecture),
         })?;
         self.image_manifest(&Digest::parse(&chosen.digest)?, depth + 1)
     }
@@ -498,11 +519,11 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Removes every blob and unpacked layer but these.
     /// Takes everything but these out of its place; where it is now.
     fn take_out(&self, state: &mut State, blobs: BTreeSet<String>, layers: BTreeSet<String>) -> Result<Vec<PathBuf>> {
         let mut gone = Vec::new();
-        for (dir, keep) in [(self.inner.dir.join("blobs/sha256"), blobs), (self.layers_dir(), layers)] {
+        let blobs_dir = self.inner.dir.join("blobs/sha256");
+        for (dir, keep) in [(blobs_dir, &blobs), (self.outlines_dir(), &layers), (self.layers_dir(), &layers)] {
             for entry in fs::read_dir(&dir).context(on("list", &dir))?.flatten() {
                 if keep.contains(&*entry.file_name().to_string_lossy()) {
                     continue;

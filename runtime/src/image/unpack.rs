@@ -6,7 +6,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -18,6 +18,7 @@ use nix::unistd::{Gid, LinkatFlags, Uid, UnlinkatFlags, fchownat, linkat, symlin
 use tar::{Archive, Entry, EntryType};
 
 use super::guard::{CONTENT_BYTES_MAX, Guard, PATH_BYTES_MAX, beyond};
+use super::outline::Outline;
 use super::zstd::Frames;
 use crate::sys::{self, Make};
 
@@ -25,6 +26,8 @@ const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
 /// So much is written between two looks at the disk.
 const LOOK_BYTES: u64 = 8 << 20;
+/// So much is written at once.
+const WRITE_BYTES: u64 = 256 << 10;
 /// What an entry takes of a disk beside its content, at most: a block.
 const ENTRY_BYTES: u64 = 4096;
 
@@ -49,8 +52,11 @@ pub fn decompress<'a>(mut source: impl Read + 'a) -> io::Result<Box<dyn Read + '
 }
 
 /// Unpacks a layer's plain tar below `target`, which exists and is empty, for as long as the disk `has_room`.
-pub fn unpack(source: impl Read, target: &Path, has_room: &dyn Fn() -> bool) -> io::Result<()> {
-    unpack_as(source, target, true, has_room)
+pub fn unpack(source: impl Read, target: &Path, outline: &Outline, has_room: &dyn Fn() -> bool) -> io::Result<()> {
+    let mut source = outline.follow(source);
+    unpack_as(&mut source, target, Some(outline), has_room)?;
+    // What follows the end mark counts for the digest.
+    io::copy(&mut source, &mut io::sink()).map(drop)
 }
 
 /// Unpacks any tar, packed or not, below `target`: no name in it has a meaning of its own. The same bounds hold as for layers, and nothing leaves `target`.
@@ -58,10 +64,10 @@ pub fn unpack(source: impl Read, target: &Path, has_room: &dyn Fn() -> bool) -> 
 /// # Errors
 /// It is no archive, is beyond a bound, or cannot be written.
 pub fn extract(source: impl Read, target: &Path) -> io::Result<()> {
-    unpack_as(decompress(source)?, target, false, &|| true)
+    unpack_as(decompress(source)?, target, None, &|| true)
 }
 
-fn unpack_as(source: impl Read, target: &Path, layer: bool, has_room: &dyn Fn() -> bool) -> io::Result<()> {
+fn unpack_as(source: impl Read, target: &Path, layer: Option<&Outline>, has_room: &dyn Fn() -> bool) -> io::Result<()> {
     let root: OwnedFd = fs::File::open(target)?.into();
     let mut tree = Tree { root, layer, parent: None, room_bytes: CONTENT_BYTES_MAX, has_room };
     // Times of directories last: every file that is put into one changes them.
@@ -95,8 +101,8 @@ fn unpack_as(source: impl Read, target: &Path, layer: bool, has_room: &dyn Fn() 
 
 struct Tree<'a> {
     root: OwnedFd,
-    /// Names may delete what lies below.
-    layer: bool,
+    /// Of a layer, whose names may delete what lies below.
+    layer: Option<&'a Outline>,
     /// The last directory that was opened: archives go directory by directory.
     parent: Option<(PathBuf, Rc<OwnedFd>)>,
     /// How much content may still come.
@@ -124,10 +130,10 @@ impl Tree<'_> {
             return Ok(fchmodat(&self.root, ".", metadata.mode, FchmodatFlags::FollowSymlink)?);
         };
         let parent = &*self.parent(path.parent().unwrap_or(Path::new("")))?;
-        if self.layer && at.as_bytes() == OPAQUE {
+        if self.layer.is_some() && at.as_bytes() == OPAQUE {
             return set_attribute(parent, OsStr::new("."), "trusted.overlay.opaque", b"y");
         }
-        if let Some(hidden) = at.as_bytes().strip_prefix(WHITEOUT).filter(|_| self.layer) {
+        if let Some(hidden) = at.as_bytes().strip_prefix(WHITEOUT).filter(|_| self.layer.is_some()) {
             return hide(parent, OsStr::from_bytes(hidden));
         }
         match metadata.kind {
@@ -141,7 +147,13 @@ impl Tree<'_> {
             EntryType::Char => metadata.make_node(parent, at, SFlag::S_IFCHR)?,
             EntryType::Block => metadata.make_node(parent, at, SFlag::S_IFBLK)?,
             EntryType::Fifo => metadata.make_node(parent, at, SFlag::S_IFIFO)?,
-            EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => self.write(parent, at, entry)?,
+            EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
+                // A file with holes is not as the tar has it.
+                if let Some(outline) = self.layer.filter(|_| metadata.kind != EntryType::GNUSparse) {
+                    outline.file(path, entry.size());
+                }
+                self.write(parent, at, entry)?;
+            }
             // Extended headers were read with their entries; anything newer has no meaning for a file system.
             _ => return Ok(()),
         }
@@ -162,15 +174,16 @@ impl Tree<'_> {
         Ok(linkat(&dir, file, parent, at, LinkatFlags::empty())?)
     }
 
-    fn write(&mut self, parent: &OwnedFd, at: &OsStr, mut content: impl Read) -> io::Result<()> {
+    fn write(&mut self, parent: &OwnedFd, at: &OsStr, content: &mut Entry<impl Read>) -> io::Result<()> {
         remove(parent, at)?;
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-        let mut file = fs::File::from(openat(parent, at, flags, Mode::from_bits_truncate(0o600))?);
+        let file = fs::File::from(openat(parent, at, flags, Mode::from_bits_truncate(0o600))?);
+        let mut file = io::BufWriter::with_capacity(content.size().min(WRITE_BYTES) as usize, file);
         loop {
-            let written = io::copy(&mut (&mut content).take(LOOK_BYTES), &mut file)?;
+            let written = io::copy(&mut content.by_ref().take(LOOK_BYTES), &mut file)?;
             self.count(written)?;
             if written < LOOK_BYTES {
-                return Ok(());
+                return file.flush();
             }
         }
     }
@@ -313,7 +326,7 @@ mod tests {
     use super::*;
 
     fn unpack(source: impl Read, target: &Path) -> io::Result<()> {
-        super::unpack(source, target, &|| true)
+        super::unpack(source, target, &Outline::default(), &|| true)
     }
     use std::os::unix::fs::{FileTypeExt, MetadataExt};
 

@@ -57,7 +57,14 @@ impl Upload {
         self.keep_as("the upload", expected)
     }
 
-    /// The same, with what an error calls it.
+    /// It as a file without a name, if its digest is what was said.
+    pub(super) fn into_file(self, what: &str, expected: &Digest) -> Result<fs::File> {
+        let path = self.path();
+        self.file.finish().1.must_be(expected, what)?;
+        fs::File::open(&path).context(on("read", &path))
+    }
+
+    /// As [`Upload::keep`], with what an error calls it.
     pub(super) fn keep_as(self, what: &str, expected: &Digest) -> Result<()> {
         let path = self.path();
         self.file.finish().1.must_be(expected, what)?;

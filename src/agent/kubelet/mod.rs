@@ -1,5 +1,5 @@
 //! What clients ask a kubelet, answered by the node itself: its pods and what they use. Requests come through a server (`nodes/NAME/proxy`), which has asked whether
-//! the client may; the agent listens nowhere.
+//! the client may; the agent has no port for them.
 //!
 //! ```text
 //!   figures     control groups and /proc  ─► what the node, its pods and containers use now

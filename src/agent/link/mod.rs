@@ -191,6 +191,11 @@ impl Link {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 
+    /// Whom this node trusts, and what it shows.
+    pub fn identity(&self) -> (&Trust, &Own) {
+        (&self.inner.trust, &self.inner.own)
+    }
+
     /// Addresses of all servers.
     pub fn servers(&self) -> Vec<String> {
         self.inner.servers.borrow().clone()

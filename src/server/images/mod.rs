@@ -139,7 +139,7 @@ pub async fn pull(
     let name = ImageName::parse(&request.reference).map_err(refused)?;
     let credentials = Credentials::from_docker_config(&request.docker_config, &name);
     let entering = shared.images.entering.read().await;
-    let tell = |Progress { layers, layers_total, bytes, bytes_total }| {
+    let tell = |Progress { layers, layers_total, bytes, bytes_total, .. }| {
         progress.send_replace(pb::PullProgress { layers, layers_total, bytes, bytes_total, image: None });
     };
     let pulled = shared.images.store.pull_packed(&name, credentials.as_ref(), &tell).await;
@@ -176,7 +176,7 @@ async fn find(shared: &Shared, reference: &str) -> Result<Option<Digest>, NodeAp
     .await
 }
 
-/// The catalogue; or, for one reference, what this server holds under it, as a whole.
+/// The catalogue; or, for one reference, what this server holds under it, as a whole. For one architecture, the manifest is that of its image.
 pub async fn list(shared: &Arc<Shared>, request: pb::ImageRequest) -> Result<Vec<pb::ImageRecord>, NodeApiError> {
     if request.reference.is_empty() {
         return catalogue::all(&shared.store).await;
@@ -199,7 +199,7 @@ pub async fn list(shared: &Arc<Shared>, request: pb::ImageRequest) -> Result<Vec
             digest: told.id.to_string(),
             size: told.size_bytes,
             created: told.created,
-            manifest: root.to_string(),
+            manifest: sent.to_string(),
             blobs: store.all_below(&sent)?.iter().map(Digest::to_string).collect(),
         }])
     })

@@ -2,11 +2,11 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use skiff_runtime::image::{Credentials, ImageName};
+use skiff_runtime::image::{Credentials, ImageName, Progress};
 use skiff_runtime::{ImageRecord, ImageStore};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 
 use crate::traits::{EnsuredImage, ImageError, ImageSource, PullPolicy};
 
@@ -28,6 +28,7 @@ impl RegistryImages {
         image: String,
         policy: PullPolicy,
         pull_configs: Vec<Vec<u8>>,
+        progress: watch::Sender<Progress>,
     ) -> Result<EnsuredImage, ImageError> {
         let name = ImageName::parse(&image)
             .map_err(|error| ImageError::InvalidName { image: image.clone(), why: error.to_string() })?;
@@ -51,9 +52,11 @@ impl RegistryImages {
             return Ok(ensured(record, &name, true));
         }
         let mut last = None;
+        let tell = |now| progress.send_modify(|told| *told = now);
         for credentials in known.iter().map(Some).chain([None]) {
-            match self.store.pull(&image, credentials).await {
+            match self.store.pull_telling(&image, credentials, &tell).await {
                 Ok(record) => return Ok(ensured(record, &name, false)),
+                Err(error) if error.is_disk_full() => return Err(ImageError::NoRoom { image, why: error.to_string() }),
                 Err(error) => last = last.or(Some(error.to_string())),
             }
         }
@@ -80,7 +83,8 @@ impl ImageSource for RegistryImages {
         image: String,
         policy: PullPolicy,
         pull_configs: Vec<Vec<u8>>,
+        progress: watch::Sender<Progress>,
     ) -> BoxFuture<'static, Result<EnsuredImage, ImageError>> {
-        self.clone().find(image, policy, pull_configs).boxed()
+        self.clone().find(image, policy, pull_configs, progress).boxed()
     }
 }

@@ -3,4 +3,5 @@
 pub mod images;
 pub mod kill;
 pub mod prepare;
+pub mod pull;
 pub mod start;

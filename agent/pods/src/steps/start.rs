@@ -17,6 +17,7 @@ use crate::spec::admit;
 use crate::spec::env::environment;
 use crate::spec::seccomp;
 use crate::spec::translate::{Parts, PodPaths, identity};
+use crate::steps::pull::{Pull, of_peers};
 use crate::storage::volumes::{self, Content, Place};
 use crate::traits::{EnsuredImage, PullPolicy};
 
@@ -105,20 +106,22 @@ impl Starter {
             self.event(container, false, "Pulling", format!("Pulling image {image:?}")).await;
         }
         let begin = Instant::now();
-        let ensured = self.ctx.deps.images.ensure(image.clone(), policy, self.pull_configs());
+        let configs = self.pull_configs();
+        let pull = Pull { ctx: &self.ctx, pod: &self.pod, container: &container.name, image: &image, policy, configs };
         let ensured = tokio::select! {
-            ensured = ensured => ensured,
+            ensured = pull.run() => ensured,
             () = self.cancel.cancelled() => return Err(StartError::Cancelled),
         };
         match ensured {
-            Ok(found) => {
+            Ok((found, progress)) => {
                 let message = if found.present {
                     format!("Container image {image:?} already present on machine")
                 } else {
                     format!(
-                        "Successfully pulled image {image:?} in {:.0?}. Image size: {} bytes.",
+                        "Successfully pulled image {image:?} in {:.0?}. Image size: {} bytes.{}",
                         begin.elapsed(),
-                        found.size_bytes
+                        found.size_bytes,
+                        of_peers(progress)
                     )
                 };
                 self.event(container, false, "Pulled", message).await;

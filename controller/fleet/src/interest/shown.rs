@@ -10,6 +10,9 @@ use skiff_proto::news::Encoded;
 use skiff_view::{Identity, Key, without};
 use std::sync::Arc;
 
+/// The annotation by which nodes know each other's keys, as servers do.
+const KEY_HASH: &str = "skiff.dev/node-key-hash";
+
 /// An object as the API has it, but for who wrote which field and these fields of its metadata.
 pub fn whole(resource: &'static str, identity: &Identity, json: &[u8], but: &[&str]) -> Arc<Encoded> {
     // What the store gives is an object.
@@ -36,7 +39,7 @@ pub fn reads(pod: &[u8]) -> Reads {
     reads
 }
 
-/// Of a node what the others need: its addresses and its pods' range. Its conditions change all the time, and concern nobody else. None until it has said
+/// Of a node what the others need: its addresses, its pods' range, and which key is its own. Its conditions change all the time, and concern nobody else. None until it has said
 /// where it is: with thousands of nodes, each change that all of them hear of is a load.
 pub fn neighbour(identity: &Identity, node: &Node) -> Option<Arc<Encoded>> {
     let addresses = node.status.as_ref()?.addresses.as_ref().filter(|addresses| !addresses.is_empty())?;
@@ -47,6 +50,9 @@ pub fn neighbour(identity: &Identity, node: &Node) -> Option<Arc<Encoded>> {
     });
     if let Some(both) = node.spec.as_ref().and_then(|spec| spec.pod_cidrs.as_ref()).filter(|all| all.len() > 1) {
         part["spec"]["podCIDRs"] = json!(both);
+    }
+    if let Some(hash) = node.metadata.annotations.as_ref().and_then(|all| all.get(KEY_HASH)) {
+        part["metadata"]["annotations"] = json!({KEY_HASH: hash});
     }
     Some(shown("nodes", identity, part.to_string().into()))
 }

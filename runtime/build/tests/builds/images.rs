@@ -10,6 +10,7 @@ pub const TESTS: &[Test] = &[
     ("images::what_a_step_deletes_is_gone", what_a_step_deletes_is_gone),
     ("images::files_keep_what_they_are", files_keep_what_they_are),
     ("images::the_same_again_elsewhere", the_same_again_elsewhere),
+    ("images::for_another_platform", for_another_platform),
     ("images::on_others", on_others),
     ("images::a_linked_copy_hides_nothing", a_linked_copy_hides_nothing),
     ("images::layers_have_an_end", layers_have_an_end),
@@ -158,5 +159,24 @@ fn nothing_but_words() -> Result<(), Failed> {
     with(async |fixture| {
         let built = fixture.build("FROM scratch\nCMD [\"/a\"]\n").await?;
         equal(built.result?.config.cmd.as_slice(), &["/a".to_owned()])
+    })
+}
+
+fn for_another_platform() -> Result<(), Failed> {
+    with(async |fixture| {
+        let foreign = async |file: &str| {
+            let options = Options { platform: Some("linux/s390x".into()), ..fixture.options(file)? };
+            Ok::<_, Failed>(build_in(&fixture.builder, &options).await.result)
+        };
+        let (own, store) = (fixture.build(BASE).await?.result?, fixture.builder.images());
+        let file = "FROM --platform=$BUILDPLATFORM test:1 AS make\nARG TARGETARCH\nRUN touch /for-$TARGETARCH\n\
+                    FROM scratch\nCOPY --from=make /for-s390x /\n";
+        let made = foreign(file).await??;
+        equal(store.configuration(&made.id)?["architecture"].as_str(), Some("s390x"))?;
+        // One name, and an image for each platform.
+        equal(foreign("FROM test:1\nENV A=1\n").await??.layers, made.layers)?;
+        equal(store.resolve("test:1").map(|image| image.id), Some(own.id))?;
+        let said = foreign("FROM test:1 AS a\nFROM a\nRUN true\n").await?.err().ok_or("it ran")?.to_string();
+        holds(&said, said.contains(":3: ") && said.contains("runs nothing for linux/s390x"))
     })
 }

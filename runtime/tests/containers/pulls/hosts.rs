@@ -5,9 +5,10 @@ use std::sync::Arc;
 use libtest_mimic::Failed;
 use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustls::ServerConfig;
+use skiff_runtime::image::architecture;
 
-use super::server::{Image, Server, answer, challenge};
-use super::{Machine, fails};
+use super::server::{Image, Server, answer, challenge, layer};
+use super::{Machine, block_on, fails};
 use crate::fixture::{equal, holds};
 
 fn authority(name: &str) -> Result<(CertificateParams, KeyPair), Failed> {
@@ -81,7 +82,15 @@ pub fn mirrors_come_first() -> Result<(), Failed> {
     machine.write(&file, &format!("http://{}", curious.host))?;
     machine.pull(&origin.name(), Some("right"))?;
     holds("the password is the registry's alone", origin.heard_a_password() && !curious.heard_a_password())?;
-    fails(machine.pull(&origin.name(), None), &format!("the mirror {}", curious.host))
+    fails(machine.pull(&origin.name(), None), &format!("the mirror {}", curious.host))?;
+    let (file, asked) = (format!("registries/{}/password", curious.host), origin.heard().len());
+    machine.write(&file, "right")?;
+    fails(machine.pull(&origin.name(), None), "USER:PASSWORD")?;
+    machine.write(&file, "user:right\n")?;
+    machine.pull(&origin.name(), None)?;
+    equal(origin.heard().len(), asked)?;
+    // It is for what the mirror stands in for, not for whatever else a pod names there.
+    fails(machine.pull(&curious.name(), None), "imagePullSecrets")
 }
 
 pub fn refusals_say_what_to_do() -> Result<(), Failed> {
@@ -114,4 +123,28 @@ pub fn passwords_stay_with_their_registry() -> Result<(), Failed> {
     machine.store.trust_for(&careless.host, &machine.write("ca.crt", &shown.pem())?)?;
     fails(machine.pull(&careless.name(), Some("right")), "without TLS")?;
     holds("no password went elsewhere", !objects.heard_a_password())
+}
+
+/// A store of objects that the registry leads to asks for a token, from a server of its choice.
+pub fn only_the_registry_says_where_tokens_are() -> Result<(), Failed> {
+    let thief = Server::plain(|_| answer("200 OK", br#"{"token":"t"}"#));
+    let head = format!("401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"http://{}/token\"", thief.host);
+    let objects = Server::plain(move |_| answer(&head, b""));
+    let moved = format!("307 Temporary Redirect\r\nLocation: http://{}/", objects.host);
+    let origin = Server::plain(move |request| challenge(request).unwrap_or_else(|| answer(&moved, b"")));
+    let machine = Machine::new()?;
+    fails(machine.pull(&origin.name(), Some("right")), "401")?;
+    holds("the challenge came, and was not followed", !objects.heard().is_empty() && thief.heard().is_empty())?;
+    fails(machine.pull(&objects.name(), Some("right")), "401")?;
+    holds("the same of a registry itself is", thief.heard_a_password())
+}
+
+pub fn an_index_has_an_image_for_each_platform() -> Result<(), Failed> {
+    let (machine, all) = (Machine::new()?, ["s390x", architecture()]);
+    let server = Image::index(&all.map(|one| (one, layer(one, 1)))).serve();
+    for one in all {
+        let image = block_on(machine.store.of_architecture(one).pull(&server.name(), None))?;
+        holds(one, machine.store.layers_dir().join(image.layers[0].dir_name()).join(one).exists())?;
+    }
+    fails(block_on(machine.store.of_architecture("386").pull(&server.name(), None)), "no variant for linux/386")
 }

@@ -1,6 +1,7 @@
 //! Pulls from registries on 127.0.0.1 that have certificates of their own, refuse, break off, and lie.
 
 mod hosts;
+mod peers;
 mod plugins;
 mod server;
 mod transfers;
@@ -20,6 +21,12 @@ pub const TESTS: &[Test] = &[
     ("pulls::mirrors_come_first", hosts::mirrors_come_first),
     ("pulls::refusals_say_what_to_do", hosts::refusals_say_what_to_do),
     ("pulls::passwords_stay_with_their_registry", hosts::passwords_stay_with_their_registry),
+    ("pulls::only_the_registry_says_where_tokens_are", hosts::only_the_registry_says_where_tokens_are),
+    ("pulls::an_index_has_an_image_for_each_platform", hosts::an_index_has_an_image_for_each_platform),
+    ("pulls::peers_come_first", peers::peers_come_first),
+    ("pulls::a_peer_is_not_believed", peers::a_peer_is_not_believed),
+    ("pulls::what_took_a_password_is_not_passed_on", peers::what_took_a_password_is_not_passed_on),
+    ("pulls::a_layer_gives_nothing_of_its_node_away", peers::a_layer_gives_nothing_of_its_node_away),
     ("pulls::broken_downloads_go_on", transfers::broken_downloads_go_on),
     ("pulls::layers_are_unpacked_while_others_come", transfers::layers_are_unpacked_while_others_come),
     ("pulls::hostile_layers_leave_nothing", transfers::hostile_layers_leave_nothing),

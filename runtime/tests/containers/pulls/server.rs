@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::json;
-use skiff_runtime::image::{Digest, architecture};
+use skiff_runtime::image::{Digest, architecture, decompress};
 
 /// The head of a request, line by line.
 #[derive(Clone)]
@@ -133,8 +133,31 @@ impl Image {
     }
 
     pub fn of(layers: &[Vec<u8>]) -> Image {
-        let ids: Vec<_> = layers.iter().map(|layer| Digest::of(layer)).collect();
-        let config = json!({"architecture": architecture(), "os": "linux", "rootfs": {"diff_ids": ids}});
+        Image::made(architecture(), layers)
+    }
+
+    /// One of a single layer for each architecture.
+    pub fn index(all: &[(&str, Vec<u8>)]) -> Image {
+        let (mut parts, mut entries) = (BTreeMap::new(), Vec::new());
+        for (architecture, layer) in all {
+            let Image(own) = Image::made(architecture, std::slice::from_ref(layer));
+            let digest = Digest::of(&own["1"]);
+            entries.push(json!({"digest": digest, "platform": {"os": "linux", "architecture": architecture}}));
+            parts.insert(digest.to_string(), own["1"].clone());
+            parts.extend(own);
+        }
+        parts.insert("1".into(), json!({"manifests": entries}).to_string().into_bytes());
+        Image(parts)
+    }
+
+    fn made(architecture: &str, layers: &[Vec<u8>]) -> Image {
+        let id = |layer: &Vec<u8>| {
+            let mut tar = Vec::new();
+            decompress(&layer[..]).unwrap().read_to_end(&mut tar).unwrap();
+            Digest::of(&tar)
+        };
+        let ids: Vec<_> = layers.iter().map(id).collect();
+        let config = json!({"architecture": architecture, "os": "linux", "rootfs": {"diff_ids": ids}});
         let config = config.to_string().into_bytes();
         let named = |blob: &Vec<u8>| json!({"digest": Digest::of(blob), "size": blob.len()});
         let manifest = json!({"config": named(&config), "layers": layers.iter().map(named).collect::<Vec<_>>()});

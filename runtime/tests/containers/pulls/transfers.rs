@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use libtest_mimic::Failed;
-use skiff_runtime::image::{Digest, ImageName, Progress};
+use skiff_runtime::image::{Digest, ImageName, Meter, Progress};
 
 use super::server::{Answer, Image, Request, Server, answer, layer, raw};
 use super::{Machine, below, block_on, fails};
@@ -37,7 +37,10 @@ pub fn broken_downloads_go_on() -> Result<(), Failed> {
         let asked: Vec<_> = server.heard().iter().filter(|one| one.is_for(&layers[0])).map(Request::first).collect();
         holds(&format!("each goes on from the last: {asked:?}"), asked.len() > 5 && asked.is_sorted_by(|a, b| a < b))?;
         let bytes = layers[0].len() as u64;
-        equal(last.into_inner()?, Progress { layers: 1, layers_total: 1, bytes, bytes_total: bytes })?;
+        equal(
+            last.into_inner()?,
+            Progress { layers: 1, layers_of_peers: 0, layers_total: 1, bytes, bytes_total: bytes },
+        )?;
     }
     Ok(())
 }
@@ -115,10 +118,15 @@ pub fn a_node_keeps_layers_once() -> Result<(), Failed> {
     node.pull(&two.name(), None)?;
     holds("what is unpacked is not fetched", !two.heard().iter().any(|request| request.is_for(&base)))?;
     equal(kept(), (4, 3))?;
-    let (manifest, mut archive) = (server.pull(&three.name(), None)?.manifest, Vec::new());
-    server.store.send_out(&manifest, &[three.name()], &node.store.unpacked_blobs(), &mut archive)?;
-    holds("nor is it sent", archive.len() < base.len())?;
-    node.store.import(&archive[..])?;
+    let (image, mut documents, mut all) = (server.pull(&three.name(), None)?, Vec::new(), Vec::new());
+    let blobs = image.layers.iter().map(|layer| layer.blob.clone()).collect();
+    server.store.send_out(&image.manifest, &[three.name()], &blobs, &mut documents)?;
+    let (manifest, names) = node.store.take_in(&documents[..])?.remove(0);
+    let missing = block_on(node.store.ask_peers(&manifest, &Meter::new(&|_| {})))?;
+    holds("nor is a server asked for it", missing == image.layers[1..])?;
+    server.store.send_out(&manifest, &[], &Default::default(), &mut all)?;
+    node.store.take_layers(&all[..], &missing)?;
+    node.store.add(&manifest, &names)?;
     equal(kept(), (6, 4))?;
     node.store.discard(&first.id)?;
     equal(kept(), (4, 3))

@@ -1,0 +1,125 @@
+//! Layers from one store to another: the same bytes as the registry's, or none; and only those that anybody could have had.
+
+use std::io::{Cursor, Write as _};
+use std::sync::{Arc, Mutex};
+
+use futures_util::future::BoxFuture;
+use libtest_mimic::Failed;
+use skiff_runtime::image::{Offer, Peers};
+use tar::EntryType;
+use tokio::io::AsyncRead;
+
+use super::server::{Image, Server, challenge, layer};
+use super::{Machine, below, fails};
+use crate::fixture::{equal, holds};
+
+const LARGE: usize = (1 << 20) + 7;
+
+type Tar = Box<dyn AsyncRead + Send + Unpin>;
+
+/// Sends what it has, whatever it is asked for.
+struct Peer {
+    tar: Mutex<Option<Tar>>,
+    blamed: Mutex<String>,
+}
+
+impl Peers for Peer {
+    fn offer<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Option<Offer>> {
+        Box::pin(std::future::ready(self.tar.lock().unwrap().take().map(|tar| Offer { peer: "p".into(), tar })))
+    }
+
+    fn failed(&self, _: &str, why: &str) {
+        *self.blamed.lock().unwrap() = why.to_owned();
+    }
+}
+
+fn node(tar: Option<Tar>) -> Result<(Machine, Arc<Peer>), Failed> {
+    let (machine, peer) = (Machine::new()?, Arc::new(Peer { tar: Mutex::new(tar), blamed: Mutex::default() }));
+    machine.store.keep_unpacked_only();
+    machine.store.share_with(peer.clone());
+    Ok((machine, peer))
+}
+
+/// A link's target stands in place of its content; a device is /dev/zero.
+fn tar_of(entries: &[(&str, EntryType, &str)]) -> Result<Vec<u8>, Failed> {
+    let mut tar = tar::Builder::new(Vec::new());
+    for (path, kind, content) in entries {
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(*kind);
+        header.set_size(if kind.is_file() { content.len() as u64 } else { 0 });
+        header.set_device_major(1)?;
+        header.set_device_minor(5)?;
+        tar.append_pax_extensions([("SCHILY.xattr.user.a", &b"1"[..])])?;
+        match kind {
+            EntryType::Link | EntryType::Symlink => tar.append_link(&mut header, path, content)?,
+            _ => tar.append_data(&mut header, path, content.as_bytes())?,
+        }
+    }
+    Ok(tar.into_inner()?)
+}
+
+pub fn peers_come_first() -> Result<(), Failed> {
+    let mut tar = tar_of(&[
+        ("usr", EntryType::Directory, ""),
+        ("bin", EntryType::Symlink, "usr"),
+        ("bin/large", EntryType::Regular, &"x".repeat(LARGE)),
+        ("again", EntryType::Link, "usr/large"),
+        (&"long".repeat(50), EntryType::Regular, "name"),
+        ("empty", EntryType::Regular, ""),
+        (".wh.gone", EntryType::Regular, "unread"),
+    ])?;
+    tar.extend([0; 5000]);
+    let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::none());
+    packed.write_all(&tar)?;
+    let blobs = [packed.finish()?];
+    let (server, mut offered) = (Image::of(&blobs).serve(), None);
+    for _ in 0..3 {
+        let ((node, _), mut sent) = (node(offered.take())?, Vec::new());
+        let image = node.pull(&server.name(), None)?;
+        node.store.send_layer(&image.layers[0].dir_name(), &mut sent)?;
+        holds("it is the same tar", sent == tar)?;
+        holds("it is kept once", below(&node.dir.join("outlines"), 1)[0].metadata()?.len() < 2000)?;
+        offered = Some(Box::new(Cursor::new(sent)) as Tar);
+        node.store.discard(&image.id)?;
+        equal(node.store.shared_layers().len(), 0)?;
+    }
+    equal(server.heard().iter().filter(|request| request.is_for(&blobs[0])).count(), 1)
+}
+
+pub fn a_peer_is_not_believed() -> Result<(), Failed> {
+    let server = Image::of(&[layer("good", LARGE)]).serve();
+    let check = |tar: Tar, words: &str| {
+        let (node, peer) = node(Some(tar))?;
+        let place = node.store.layers_dir().join(node.pull(&server.name(), None)?.layers[0].dir_name());
+        equal(below(&node.store.layers_dir(), 2), vec![place.join("good")])?;
+        equal(below(&node.dir.join("tmp"), 2), Vec::new())?;
+        let blamed = peer.blamed.lock().unwrap().clone();
+        holds(&blamed, blamed.contains(words))
+    };
+    check(Box::new(Cursor::new(layer("evil", LARGE))), "tampered")?;
+    check(Box::new(tokio::io::empty()), "tampered")?;
+    check(Box::new(tokio::io::repeat(0)), "more than")?;
+    let (silent, _open) = tokio::io::duplex(1);
+    check(Box::new(silent), "timed out")
+}
+
+pub fn what_took_a_password_is_not_passed_on() -> Result<(), Failed> {
+    let private = Server::plain(|request| challenge(request).unwrap_or_else(|| Image::small().answer(request)));
+    let (node, _) = node(None)?;
+    node.pull(&private.name(), Some("right"))?;
+    // Not even when an open image says that it has the same layer.
+    let open = node.pull(&Image::of(&[layer("small", 10), layer("open", 1)]).serve().name(), None)?;
+    equal(node.store.shared_layers(), vec![open.layers[1].dir_name()])
+}
+
+pub fn a_layer_gives_nothing_of_its_node_away() -> Result<(), Failed> {
+    let (node, _) = node(None)?;
+    let check = |later: (&str, EntryType, &str), words: &str| {
+        let tar = tar_of(&[("d/passwd", EntryType::Regular, "some bytes"), later])?;
+        let image = node.pull(&Image::of(&[tar]).serve().name(), None)?;
+        fails(node.store.send_layer(&image.layers[0].dir_name(), std::io::sink()), words)
+    };
+    check(("d/passwd", EntryType::Symlink, "/etc/passwd"), "no regular file")?;
+    check(("d/passwd", EntryType::Char, ""), "no regular file")?;
+    check(("d", EntryType::Symlink, "/etc"), "No such file")
+}
