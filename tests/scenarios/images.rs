@@ -1,8 +1,10 @@
 //! Images from archives, by the command line, until a pod runs them; and images that are not to be had.
 
-use crate::archives;
-use crate::local::{Local, wait_until};
+use crate::local::{Local, block_on, wait_until};
+use crate::{archives, busybox};
 use anyhow::ensure;
+use nix::sys::signal::Signal;
+use std::collections::BTreeSet;
 
 /// The image of this name is imported by [`shell`].
 pub const SHELL: &str = "scenarios.local/shell:1";
@@ -74,4 +76,27 @@ pub fn missing(local: &Local) -> anyhow::Result<()> {
     let told = local.until(&["describe", "pod", "imageless"], |told| told.contains("Failed"))?;
     ensure!(told.contains("127.0.0.1:1/team/nothing:3"), "no event names the image:\n{told}");
     local.run(&["delete", "pod", "imageless"]).map(drop)
+}
+
+/// Also one that was down when it came.
+pub fn on_every_server(local: &Local) -> anyhow::Result<()> {
+    let (name, cluster) = ("skiff.local/everywhere:1", local.cluster()?);
+    let leader = block_on(cluster.leader())?;
+    let (down, up) = if leader == "s3" { ("s2", "s3") } else { ("s3", "s2") };
+    let blobs = |server: &str| -> BTreeSet<_> {
+        let entries = std::fs::read_dir(local.dir.join(server).join("server/images/blobs/sha256"));
+        entries.into_iter().flatten().flatten().map(|entry| entry.file_name()).collect()
+    };
+    let before = blobs(&leader);
+    cluster.host.kill(down, Signal::SIGKILL)?;
+    wait_until("the image is taken in", || {
+        busybox::with(local, name, |image| image.file("/name", name, 0o644)).map(|()| true)
+    })?;
+    wait_until("the servers that run have it", || Ok(blobs("s1") == blobs(up)))?;
+    let own = &blobs(up) - &before;
+    ensure!(own.len() >= 3 && !own.is_subset(&blobs(down)), "its blobs are {own:?}");
+    cluster.host.restart(down)?;
+    wait_until("the server that was down has it", || Ok(own.is_subset(&blobs(down))))?;
+    local.until(&["image", "rm", name], |_| true)?;
+    wait_until("no server has its blobs", || Ok(["s1", up, down].iter().all(|server| own.is_disjoint(&blobs(server)))))
 }

@@ -30,6 +30,7 @@ mod newcomer;
 mod nodes;
 mod operator;
 mod outside;
+mod peers;
 mod pods;
 mod policies;
 mod pressure;
@@ -162,7 +163,8 @@ fn main() {
         work("storage: shared", storage::shared),
         work("storage: other_sources", storage::other_sources),
         first("first_hour: nginx_and_redis", first_hour::web::nginx_and_redis),
-        first("first_hour: wordpress_and_mariadb", first_hour::blog::wordpress),
+        first("first_hour: wordpress_and_mariadb", first_hour::blog::wordpress)
+            .with_ignored_flag(!(kubectl && first_hour::blog::is_here())),
         first("first_hour: postgresql", first_hour::database::postgres),
         hurt("a_restarted_agent_finds_its_pods", nodes::restarted_agent),
         hurt("a_lost_node_is_replaced_and_adopted", nodes::lost_and_adopted),
@@ -171,6 +173,7 @@ fn main() {
         hurt("what_must_not_run_twice_moves_fenced", fencing::one_at_a_time).with_ignored_flag(!busybox),
         hurt("when_most_nodes_are_silent_nothing_is_evicted", nodes::most_are_silent),
         hurt("silence_alone_never_withdraws_the_last_endpoints", nodes::last_endpoints),
+        hurt("every_server_keeps_an_image_while_it_has_a_name", images::on_every_server).with_ignored_flag(!busybox),
         hurt("a_killed_leader_loses_no_write", servers::leader_killed),
         hurt("a_stopped_leader_is_succeeded", servers::leader_stopped),
         hurt("a_leader_cut_off_is_succeeded", servers::leader_cut_off),

@@ -23,6 +23,8 @@ pub fn all(local: &Local) -> anyhow::Result<()> {
     images::import(local, nginx, &["/skiff", "web", "--listen", "0.0.0.0:80"], archives::oci)?;
     let mut manifests = Vec::new();
     files(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/manifests")), &mut manifests)?;
+    // These have images to be built, and a scenario of their own.
+    manifests.retain(|path| !path.ancestors().any(|folder| folder.ends_with("manifests/wordpress")));
     manifests.sort();
     ensure!(manifests.len() >= 12, "manifests are missing: {manifests:?}");
     for path in &manifests {

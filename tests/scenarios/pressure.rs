@@ -58,6 +58,7 @@ pub fn nodes() -> anyhow::Result<()> {
     let k = Kubectl::newest(&local, "default")?;
     join(&local, "a2", &[TRANSITION, THRESHOLDS])?;
     disk(&k)?;
+    room(&k)?;
     join(&local, "a3", &["--eviction-hard=memory.available<100Ti"])?;
     memory(&k)
 }
@@ -95,6 +96,17 @@ fn disk(k: &Kubectl<'_>) -> anyhow::Result<()> {
     k.says("exec calm -- cat /data/mine", &["1"])?;
     k.will_say("get events", &["Evicted", "EvictionThresholdMet", "NodeHasDiskPressure", "NodeHasNoDiskPressure"])
         .map(drop)
+}
+
+/// Two images of which only one fits, on a disk that is not short with either.
+fn room(k: &Kubectl<'_>) -> anyhow::Result<()> {
+    for (name, byte) in [("former", 1), ("latter", 2)] {
+        let image = format!("skiff.local/{name}:1");
+        busybox::with(k.local, &image, |image| image.file("/ballast", vec![byte; 45 << 20], 0o644))?;
+        k.pipe("apply -f -", &pod(name, "a2", &image, "true", ""))?;
+        k.until(&format!("get pod {name} {ENDED}"), |said| said.starts_with("Succeeded"))?;
+    }
+    k.says("exec calm -- cat /data/mine", &["1"]).map(drop)
 }
 
 /// A node that never has memory enough: who asked for some is taken in, and has to go for taking more.

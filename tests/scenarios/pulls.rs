@@ -9,22 +9,29 @@ use serde_json::json;
 use skiff_runtime::image::Digest;
 use skiff_runtime::{ImageRecord, ImageStore};
 use std::io::Read as _;
+use tokio_util::sync::CancellationToken;
 
 const HOST: &str = "127.0.0.1:5000";
 /// The same registry, but not named as insecure.
 const STRICT: &str = "127.0.0.1:5001";
+/// The same again, but the plugin does not know it.
+const UNKNOWN: &str = "127.0.0.1:5002";
 
 pub fn from_a_private_registry() -> anyhow::Result<()> {
     let local = up()?;
     let (archive, store) = (local.dir.join("busybox.tar"), ImageStore::open(&local.dir.join("theirs"), &[])?);
     busybox::archive(&local, "example.local/busybox:1", &archive, |image| image)?;
     let image = store.import(std::fs::File::open(&archive)?)?.pop().context("an image")?;
-    let _registry = serve(&local, store, &image)?;
+    let released = CancellationToken::new();
+    let _registry = serve(&local, store, &image, released.clone())?;
     // Whether a store has the image's layer packed, and unpacked.
     let kept = |store: &str| {
         let (dir, layer) = (local.dir.join(store), &image.layers[0]);
         (dir.join("blobs/sha256").join(layer.blob.hex()).exists(), dir.join("layers").join(layer.dir_name()).exists())
     };
+    apply(&local, "direct")?;
+    local.until(&["describe", "pod", "direct"], |told| told.contains("direct:1\": 0% of "))?;
+    released.cancel();
     runs(&local, "direct")?;
     let complaint = local.refused(&["image", "pull", &format!("{STRICT}/kept:1")])?;
     ensure!(complaint.contains(&format!("--insecure-registry {STRICT}")), "{complaint}");
@@ -33,6 +40,24 @@ pub fn from_a_private_registry() -> anyhow::Result<()> {
     runs(&local, "kept")?;
     ensure!(kept("s1/server/images") == (true, false), "a server keeps layers packed, and only so");
     ensure!(kept("a1/agent/images") == (false, true), "a node keeps layers unpacked, and only so");
+    by_a_secret(&local)?;
+    crate::peers::give_layers(&local, &image.layers[0].dir_name())
+}
+
+/// An image is for the pods that have its password, also when it is on the node already.
+fn by_a_secret(local: &Local) -> anyhow::Result<()> {
+    let config = json!({"auths": {UNKNOWN: {"username": "user", "password": "right"}}}).to_string();
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "login"},
+        "type": "kubernetes.io/dockerconfigjson", "stringData": {".dockerconfigjson": config}});
+    local.run(&["apply", "-f", &local.file("secret.json", secret.to_string())?])?;
+    let pods = [("with", json!([{"name": "login"}]), "Succeeded"), ("without", json!([]), "ErrImagePull")];
+    for (name, secrets, expect) in pods {
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
+            "restartPolicy": "Never", "nodeName": "a1", "imagePullSecrets": secrets,
+            "containers": [{"name": "c", "image": format!("{UNKNOWN}/own:1"), "command": ["true"]}]}});
+        local.run(&["apply", "-f", &local.file("pod.json", pod.to_string())?])?;
+        local.until(&["describe", "pod", name], |told| told.contains(expect))?;
+    }
     Ok(())
 }
 
@@ -47,7 +72,7 @@ fn up() -> anyhow::Result<Local> {
     // With an authority, a registry on the loopback is spoken to as any other.
     let ca = local.file("theirs.crt", rcgen::generate_simple_self_signed(["theirs".to_owned()])?.cert.pem())?;
     let words = format!(
-        "up --agents 1 --dir {} --registry-ca {HOST}={ca} --registry-ca {STRICT}={ca} --insecure-registry {HOST} \
+        "up --agents 2 --dir {} --registry-ca {HOST}={ca} --registry-ca {STRICT}={ca} --insecure-registry {HOST} \
          --image-credential-provider-config {config} --image-credential-provider-bin-dir /bin",
         local.dir()
     );
@@ -55,18 +80,26 @@ fn up() -> anyhow::Result<Local> {
     Ok(local)
 }
 
-/// Gives one image by any name, until what is returned goes.
-fn serve(local: &Local, store: ImageStore, image: &ImageRecord) -> anyhow::Result<tokio::runtime::Runtime> {
-    let manifest = image.manifest.clone();
+/// Gives one image by any name, until what is returned goes; its layer not before that is `released`.
+fn serve(
+    local: &Local,
+    store: ImageStore,
+    image: &ImageRecord,
+    released: CancellationToken,
+) -> anyhow::Result<tokio::runtime::Runtime> {
+    let (manifest, layer) = (image.manifest.clone(), image.layers[0].blob.clone());
     let router = axum::Router::new().fallback(move |uri: Uri, headers: HeaderMap| async move {
         let is_known = headers.get("authorization").is_some_and(|said| said == "Basic dXNlcjpyaWdodA==");
         let blob = Digest::parse(uri.path().rsplit('/').next().unwrap_or_default()).unwrap_or(manifest);
+        if blob == layer {
+            released.cancelled().await;
+        }
         let mut body = Vec::new();
         let is_given = is_known && store.open_blob(&blob).is_ok_and(|mut file| file.read_to_end(&mut body).is_ok());
         (if is_given { StatusCode::OK } else { StatusCode::UNAUTHORIZED }, [("www-authenticate", "Basic")], body)
     });
     let executor = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    for (machine, address) in [("a1", HOST), ("s1", HOST), ("s1", STRICT)] {
+    for (machine, address) in [("a1", HOST), ("a1", UNKNOWN), ("s1", HOST), ("s1", STRICT)] {
         let listener = local.cluster()?.host.run_in(machine, || std::net::TcpListener::bind(address))??;
         listener.set_nonblocking(true)?;
         let router = router.clone();
@@ -75,9 +108,13 @@ fn serve(local: &Local, store: ImageStore, image: &ImageRecord) -> anyhow::Resul
     Ok(executor)
 }
 
-fn runs(local: &Local, name: &str) -> anyhow::Result<()> {
-    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {"restartPolicy": "Never",
+fn apply(local: &Local, name: &str) -> anyhow::Result<()> {
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {"restartPolicy": "Never", "nodeName": "a1",
         "containers": [{"name": "c", "image": format!("{HOST}/{name}:1"), "command": ["sh", "-c", ":"]}]}});
-    local.until(&["apply", "-f", &local.file("pod.json", pod.to_string())?], |_| true)?;
+    local.until(&["apply", "-f", &local.file("pod.json", pod.to_string())?], |_| true).map(drop)
+}
+
+fn runs(local: &Local, name: &str) -> anyhow::Result<()> {
+    apply(local, name)?;
     local.until(&["get", "pod", name, "-o", "yaml"], |pod| pod.contains("phase: Succeeded")).map(drop)
 }

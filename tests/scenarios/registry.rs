@@ -1,4 +1,4 @@
-//! The cluster's own registry, used by programs that we did not write: skopeo copies images in and out, buildah builds on one and pushes another, and pods run them by
+//! The cluster's own registry, used by programs that we did not write: skopeo, crane and Docker copy images in and out, buildah builds on one and pushes another, and pods run them by
 //! either name. Who may do what is a matter of roles; a push that breaks off goes on.
 
 use crate::busybox;
@@ -18,7 +18,7 @@ fn programs() -> Option<PathBuf> {
 pub fn is_here() -> bool {
     let here = programs().is_some();
     if !here {
-        let missing = "the registry's scenario needs skopeo and buildah: .ci/containers FOLDER gets them, and SKIFF_CONTAINERS names FOLDER/bin";
+        let missing = "the registry's scenario needs skopeo, buildah, crane and Docker: .ci/containers FOLDER gets them, and SKIFF_CONTAINERS names FOLDER/bin";
         assert!(std::env::var("CI").as_deref() != Ok("true"), "{missing}");
         eprintln!("ignored: {missing}");
     }
@@ -90,6 +90,7 @@ impl<'l> Client<'l> {
         let mut command = Command::new(&program);
         command.args(line.split_whitespace().map(word)).env("HOME", &self.folder).env("TMPDIR", &self.folder);
         command.env("REGISTRY_AUTH_FILE", self.folder.join("auth.json")).current_dir(&self.folder);
+        command.env("SSL_CERT_FILE", self.folder.join("certs/ca.crt")).env_remove("DOCKER_CONFIG");
         let output = command.output().with_context(|| format!("running {}", program.display()))?;
         Ok((output.status.success(), text(&output.stdout), text(&output.stderr)))
     }
@@ -120,6 +121,8 @@ pub fn pushed_run_and_pulled(local: &Local) -> anyhow::Result<()> {
         .and_then(|()| rights(&client))
         .and_then(|()| built_on(&client))
         .and_then(|()| sent_by_ourselves(&client))
+        .and_then(|()| by_crane(&client))
+        .and_then(|()| by_docker(&client))
         .and_then(|()| goes_on(&client))
         .and_then(|()| deleted(&client));
     local.run(&["delete", "namespace", "shop"])?;
@@ -223,6 +226,30 @@ fn sent_by_ourselves(client: &Client) -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+/// From one repository to another, a layer more on that, and the files out again.
+fn by_crane(client: &Client) -> anyhow::Result<()> {
+    client.run("crane", &format!("auth login HOST --username any --password {}", client.token))?;
+    client.run("crane", "copy HOST/shop/web:1 HOST/shop/lifted:1")?;
+    client.run("crane", "export HOST/shop/web:3 DIR/files.tar")?;
+    client.run("crane", "append --base HOST/shop/lifted:1 --new_layer DIR/files.tar --new_tag HOST/shop/lifted:2")?;
+    ensure!(client.run("crane", "ls HOST/shop/lifted")? == "1\n2", "crane does not list its tags");
+    runs(client.local, "lifted", "skiff.local/shop/lifted:2", "head -n 1 /Dockerfile", "FROM scratch\n")?;
+    ["1", "2"].iter().try_for_each(|tag| client.run("crane", &format!("delete HOST/shop/lifted:{tag}")).map(drop))
+}
+
+/// With an engine of the scenario's own, on the server's machine.
+fn by_docker(client: &Client) -> anyhow::Result<()> {
+    let mut command = Command::new("unshare");
+    command.args(["--pid", "--kill-child", "--mount-proc", "sh", "-c", include_str!("docker.sh"), "docker.sh"]);
+    command.arg("127.0.0.1:6443/shop/docked:1").arg(client.folder.join("out.tar")).arg(&client.token);
+    let path = format!("{}:{}", programs().context("the programs")?.display(), std::env::var("PATH")?);
+    command.env("PATH", path).current_dir(&client.folder);
+    let output = client.local.cluster()?.host.run_in("s1", || command.output())??;
+    ensure!(output.status.success(), "docker.sh: {}{}", text(&output.stdout), text(&output.stderr));
+    runs(client.local, "docked", "skiff.local/shop/docked:1", "echo it runs", "it runs\n")?;
+    client.local.run(&["image", "rm", "skiff.local/shop/docked:1"]).map(drop)
 }
 
 /// A connection that ends in the midst of a layer: what has come is there, and the rest is sent by another.

@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use k8s_openapi::api::core::v1::Node;
 use skiff_runtime::image::{Offer, Peers};
 use std::collections::HashMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -54,7 +54,7 @@ impl Neighbours {
         self.left_out.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn some(&self) -> Vec<(String, Ipv4Addr)> {
+    fn some(&self) -> Vec<(String, IpAddr)> {
         let (tables, mut left_out) = (self.link.tables().borrow().clone(), self.left_out());
         left_out.retain(|_, until| *until > Instant::now());
         let mut all: Vec<_> = tables.nodes.values().filter_map(|node| place(node)).collect();
@@ -64,7 +64,7 @@ impl Neighbours {
         all
     }
 
-    async fn ask(&self, address: Ipv4Addr, layer: &str) -> anyhow::Result<TlsStream<TcpStream>> {
+    async fn ask(&self, address: IpAddr, layer: &str) -> anyhow::Result<TlsStream<TcpStream>> {
         let tcp = timeout(CONNECTED_WITHIN, TcpStream::connect((address, self.port))).await??;
         tcp.set_nodelay(true)?;
         let agreed = async {
@@ -114,7 +114,7 @@ impl Peers for Neighbours {
     }
 }
 
-fn place(node: &Node) -> Option<(String, Ipv4Addr)> {
+fn place(node: &Node) -> Option<(String, IpAddr)> {
     let inside = node.status.as_ref()?.addresses.as_ref()?.iter().find(|address| address.type_ == "InternalIP")?;
     Some((node.metadata.name.clone()?, inside.address.parse().ok()?))
 }

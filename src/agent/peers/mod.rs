@@ -13,7 +13,7 @@ mod give;
 use super::link::Link;
 use sha2::{Digest as _, Sha256};
 use skiff_runtime::ImageStore;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -23,7 +23,7 @@ const YES: u8 = 1;
 const AGREED_WITHIN: Duration = Duration::from_secs(3);
 
 /// Lets the store ask other nodes at this port, and answers them there. With the port 0 it does neither.
-pub async fn start(store: &ImageStore, link: &Link, node: &str, at: (Ipv4Addr, u16)) -> anyhow::Result<()> {
+pub async fn start(store: &ImageStore, link: &Link, node: &str, at: (IpAddr, u16)) -> anyhow::Result<()> {
     let ((trust, own), (address, port)) = (link.identity(), at);
     if port == 0 {
         return Ok(());

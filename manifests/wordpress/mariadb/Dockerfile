@@ -1,0 +1,12 @@
+# MariaDB as Debian packages it. Its data are made at the first start, in a volume (start.sh).
+FROM debian:bookworm-slim
+RUN useradd --system --uid 999 --user-group mysql \
+ && apt-get update \
+ && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends mariadb-server-core mariadb-client \
+ && apt-get clean && rm -rf /var/lib/apt/lists/* \
+ && install -d -o mysql -g mysql /var/lib/mysql /run/mysqld
+COPY --chmod=755 start.sh /usr/local/bin/
+USER mysql
+VOLUME /var/lib/mysql
+EXPOSE 3306
+ENTRYPOINT ["start.sh"]

@@ -1,0 +1,65 @@
+# A site: its posts are in the database, its pictures in the claim, and nothing is in its container.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: knots
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests:
+      storage: 1Gi
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: knots
+spec:
+  selector:
+    matchLabels:
+      app: knots
+  template:
+    metadata:
+      labels:
+        app: knots
+    spec:
+      securityContext:
+        # www-data
+        fsGroup: 33
+      containers:
+        - name: wordpress
+          image: skiff.local/wordpress:1
+          env:
+            - name: WORDPRESS_DB_HOST
+              value: mariadb
+            - name: WORDPRESS_DB_NAME
+              value: knots
+            - name: WORDPRESS_DB_USER
+              value: knots
+            - name: WORDPRESS_DB_PASSWORD
+              valueFrom:
+                secretKeyRef:
+                  name: databases
+                  key: knots
+          readinessProbe:
+            httpGet:
+              path: /wp-includes/images/blank.gif
+              port: 80
+            periodSeconds: 2
+            timeoutSeconds: 5
+          volumeMounts:
+            - name: uploads
+              mountPath: /var/lib/wordpress/wp-content/uploads
+      volumes:
+        - name: uploads
+          persistentVolumeClaim:
+            claimName: knots
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: knots
+spec:
+  selector:
+    app: knots
+  ports:
+    - port: 80
