@@ -38,6 +38,12 @@ const ALL: &[Software] = &[
         folders: &["data"],
     },
     Software {
+        name: "scenarios.local/mariadb:1",
+        config: || json!({"Entrypoint": ["/entrypoint.sh"], "Volumes": {"/var/lib/mysql": {}}}),
+        files: &[("entrypoint.sh", include_str!("mariadb.sh"), 0o755)],
+        folders: &["run/mysqld"],
+    },
+    Software {
         name: "scenarios.local/postgres:1",
         config: || json!({"Entrypoint": ["/entrypoint.sh"]}),
         files: &[("entrypoint.sh", include_str!("postgres.sh"), 0o755)],

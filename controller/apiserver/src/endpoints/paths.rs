@@ -1,5 +1,5 @@
 //! The `paths` of an OpenAPI document, from the table of kinds: enough for clients that look up which kind a path speaks and
-//! which parameters a verb takes (kubectl does both before it applies).
+//! which parameters a verb takes (kubectl does both before it applies), and for generators of clients, which call their classes and methods by tags and ids.
 
 use serde_json::{Map, Value, json};
 use skiff_api::Kind;
@@ -110,6 +110,8 @@ fn path_parameter(name: &str, description: &str) -> Value {
 
 fn query_parameter(name: &str) -> Value {
     let schema = match name {
+        "limitBytes" | "ports" | "sinceSeconds" | "tailLines" => json!({"type": "integer"}),
+        "follow" | "previous" | "stderr" | "stdin" | "stdout" | "timestamps" | "tty" => json!({"type": "boolean"}),
         "limit" | "timeoutSeconds" | "gracePeriodSeconds" => json!({"type": "integer", "uniqueItems": true}),
         "watch" | "allowWatchBookmarks" | "sendInitialEvents" | "force" => {
             json!({"type": "boolean", "uniqueItems": true})
@@ -121,22 +123,56 @@ fn query_parameter(name: &str) -> Value {
 
 /// A stream or a proxy: the connection itself is what is asked for.
 fn connect(path: &str, kind: &Kind, method: &str, spoken: &Spoken) -> Value {
-    let with_path = if path.ends_with("{path}") { "WithPath" } else { "" };
+    let parameters: &[&str] = match path.rsplit('/').next() {
+        Some("log") => &["container", "follow", "limitBytes", "previous", "sinceSeconds", "tailLines", "timestamps"],
+        Some("exec") => &["command", "container", "stderr", "stdin", "stdout", "tty"],
+        Some("attach") => &["container", "stderr", "stdin", "stdout", "tty"],
+        Some("portforward") => &["ports"],
+        _ => &[],
+    };
+    let (action, words) =
+        if path.ends_with("}/log") { ("get", ("read", "")) } else { ("connect", ("connect", method)) };
     json!({
-        "operationId": format!("connect{}{}{with_path}", capital(method), joined(path)),
-        "tags": [kind.plural],
+        "operationId": id(words, path, kind),
+        "parameters": parameters.iter().map(|p| query_parameter(p)).collect::<Vec<_>>(),
+        "tags": [tag(kind)],
         "responses": {"200": {"description": "OK", "content": {"*/*": {"schema": {"type": "string"}}}}},
-        "x-kubernetes-action": "connect",
+        "x-kubernetes-action": action,
         "x-kubernetes-group-version-kind": {"group": spoken.group, "version": spoken.version, "kind": spoken.kind},
     })
 }
 
-fn joined(path: &str) -> String {
-    path.split('/').filter(|part| !part.starts_with('{')).map(capital).collect()
+/// `core_v1`, `rbacAuthorization_v1`.
+fn tag(kind: &Kind) -> String {
+    let group = if kind.group.is_empty() { "core" } else { kind.group.trim_end_matches(".k8s.io") };
+    let mut words = group.split(['.', '-']);
+    format!("{}{}_{}", words.next().unwrap_or_default(), words.map(capital).collect::<String>(), kind.version)
+}
+
+/// `deleteCoreV1CollectionNamespacedPod`, of the words before and behind the group.
+fn id((before, behind): (&str, &str), path: &str, kind: &Kind) -> String {
+    let group: String = tag(kind).split('_').map(capital).collect();
+    let (scope, end) = match path.contains("{namespace}") {
+        true => ("Namespaced", ""),
+        false => ("", if kind.namespaced { "ForAllNamespaces" } else { "" }),
+    };
+    let sub = capital(&path.split_once("{name}/").unwrap_or_default().1.replace("{path}", "WithPath"));
+    format!("{before}{group}{}{scope}{}{sub}{end}", capital(behind), kind.kind)
+}
+
+/// A generated client reads only the answers whose codes stand here.
+fn responses(verb: &str, object: &Value) -> Value {
+    let with = |words: &str, schema: &Value| json!({"description": words, "content": {"application/json": {"schema": schema}}});
+    match verb {
+        "create" | "update" | "patch" => json!({"200": with("OK", object), "201": with("Created", object)}),
+        // A Status, or what is being deleted.
+        "delete" | "deletecollection" => json!({"200": with("OK", &json!({"type": "object"}))}),
+        _ => json!({"200": with("OK", object)}),
+    }
 }
 
 fn operation(path: &str, kind: &Kind, method: &str, verb: &str, spoken: &Spoken) -> Value {
-    if !spoken.is_published {
+    if !spoken.is_published || path.ends_with("{name}/log") {
         return connect(path, kind, method, spoken);
     }
     let list = [
@@ -162,12 +198,17 @@ fn operation(path: &str, kind: &Kind, method: &str, verb: &str, spoken: &Spoken)
     let name = if verb == "list" { format!("{}List", spoken.kind) } else { spoken.kind.clone() };
     let schema = openapi_name(&spoken.group, &spoken.version, &name);
     let reference = json!({"$ref": format!("#/components/schemas/{schema}")});
-    let id = joined(path);
+    let words = match verb {
+        "get" => ("read", ""),
+        "update" => ("replace", ""),
+        "deletecollection" => ("delete", "collection"),
+        verb => (verb, ""),
+    };
     let mut operation = json!({
-        "operationId": format!("{verb}{id}"),
-        "tags": [kind.plural],
+        "operationId": id(words, path, kind),
+        "tags": [tag(kind)],
         "parameters": parameters.iter().map(|p| query_parameter(p)).collect::<Vec<_>>(),
-        "responses": {"200": {"description": "OK", "content": {"application/json": {"schema": reference}}}},
+        "responses": responses(verb, &reference),
         "x-kubernetes-action": action(method, verb),
         "x-kubernetes-group-version-kind": {"group": spoken.group, "version": spoken.version, "kind": spoken.kind},
     });
@@ -211,6 +252,22 @@ fn capital(part: &str) -> String {
 mod tests {
     use super::*;
     use skiff_api::kinds;
+
+    #[test]
+    fn generated_clients_have_the_names_that_people_know() {
+        let all = json!([of(kinds::builtin(), "v1"), of(kinds::builtin(), "rbac.authorization.k8s.io/v1")]).to_string();
+        for name in [
+            "listCoreV1PodForAllNamespaces",
+            "deleteCoreV1CollectionNamespacedPod",
+            "readCoreV1NamespacedPodLog",
+            "replaceCoreV1NamespaceFinalize",
+            "connectCoreV1PutNamespacedPodProxyWithPath",
+            "createRbacAuthorizationV1ClusterRole",
+            "rbacAuthorization_v1",
+        ] {
+            assert!(all.contains(&format!("\"{name}\"")), "{name}");
+        }
+    }
 
     #[test]
     fn what_kubectl_reads() {

@@ -9,9 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// What nodes use by themselves, wherever it is set otherwise: who may write Services must not get the logins of their machines.
-const RESERVED: [(&str, i32, &str); 4] = [
+const RESERVED: [(&str, i32, &str); 5] = [
     ("TCP", 22, "the nodes' own logins"),
     ("TCP", 2380, "the servers' store"),
+    ("TCP", 6445, "the layers that nodes give each other"),
     ("UDP", 4789, "the pod network"),
     ("UDP", 8472, "pod networks"),
 ];
