@@ -23,7 +23,7 @@ pub fn class() -> Value {
         "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
         "metadata": {"name": CLASS, "annotations": {
             "storageclass.kubernetes.io/is-default-class": "true",
-            "kubernetes.io/description": "Directories on the node where a claim's first pod runs. Their sizes are not enforced, and they do not move.",
+            "kubernetes.io/description": "Directories on the node where a claim's first pod runs. Their sizes are enforced where the node has project quotas. They do not move.",
         }},
         "provisioner": DRIVER, "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true,
     })

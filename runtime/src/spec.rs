@@ -81,6 +81,8 @@ pub struct ContainerSpec {
     pub cwd: String,
     /// Volumes, in the order in which they are mounted.
     pub mounts: Vec<Mount>,
+    /// Devices of the host that it may open, beside those that every container has.
+    pub devices: Vec<Device>,
     /// CPU, memory and process limits.
     pub resources: Resources,
     /// Who the process is and what it may do.
@@ -135,6 +137,19 @@ pub struct Mount {
     pub devices: bool,
     /// ... only those for the devices that every container has, where the kernel can tell them from others.
     pub default_devices: bool,
+}
+
+/// A device file of the host inside a container.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Device {
+    /// Path on the host.
+    pub source: PathBuf,
+    /// Absolute path in the container.
+    pub target: String,
+    /// It may be opened for reading.
+    pub read: bool,
+    /// ... for writing.
+    pub write: bool,
 }
 
 /// Limits; 0 means none.

@@ -24,6 +24,7 @@ mod reached;
 mod removed;
 mod streams;
 mod tables;
+mod volumes;
 pub mod wire;
 mod wiring;
 
@@ -35,6 +36,7 @@ use skiff_manager::supervise;
 use skiff_pods::{Directory, NodeCapacity, Pods, PodsConfig, PodsDeps, PressureConfig};
 use skiff_proto::fleet::Welcome;
 use skiff_runtime::{Runtime, RuntimeConfig};
+use skiff_volumes::Mounts;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -90,14 +92,20 @@ fn pods_config(options: &Options, welcome: &Welcome, node_ip: Ipv4Addr, capacity
 }
 
 /// Answers what servers ask this node, and tells them what it uses.
-fn answer(options: &Options, about: (Directory, Value), link: &link::Link, outside: &outside::Outside) {
+fn answer(
+    options: &Options,
+    about: (Directory, Value),
+    link: &link::Link,
+    outside: &outside::Outside,
+    mounts: Arc<Mounts>,
+) {
     let (silenced, counted) = (link.clone(), outside.clone());
     let silencing = Arc::new(move |how_long| silenced.fall_silent(how_long));
     let counting = Arc::new(move || counted.answered());
     let answers = kubelet::Kubelet::new(&options.node, &options.data_dir, about, silencing, counting);
     let (measured, to) = (answers.clone(), link.clone());
     tokio::spawn(supervise::forever("usage", move || kubelet::tell_usage(measured.clone(), to.clone())));
-    tokio::spawn(streams::serve(link.clone(), answers));
+    tokio::spawn(streams::serve(link.clone(), answers, mounts));
 }
 
 fn open_runtime(options: &Options, dir: &Path) -> anyhow::Result<Runtime> {
@@ -135,9 +143,11 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let network = wiring::network(&options, &dir, node_ip, &welcome).await?;
     let (desired_in, desired) = watch::channel(Arc::default());
     let (reports_in, reports) = mpsc::channel(1024);
+    let mounts = volumes::start(&options.node, &options.data_dir, &link)?;
     let deps = PodsDeps {
         runtime: runtime.clone(),
         network: Arc::new(wiring::PodLinks(network.clone())),
+        mounts: mounts.clone(),
         tokens: Arc::new(wiring::Tokens(link.clone())),
         images: Arc::new(images::ClusterImages::new(runtime.images().clone(), link.clone())),
         lease: link.lease(),
@@ -151,7 +161,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let outside = outside::start(options.ingress)?;
     tokio::spawn(outside.clone().tell(link.clone()));
     tokio::spawn(link.clone().report(reports));
-    answer(&options, (pods.streams().clone(), settings), &link, &outside);
+    answer(&options, (pods.streams().clone(), settings), &link, &outside, mounts);
     let (following, node) = (link.clone(), options.node.clone());
     let desired_in = Arc::new(desired_in);
     let follow = move || {

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use skiff_pods::{Directory, ExecRequest, ExecStream, LogRange, LogRequest, Output, StreamError};
 use skiff_proto::fleet as pb;
+use skiff_volumes::Mounts;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
@@ -32,7 +34,7 @@ const CHUNK_BYTES: usize = 32 << 10;
 type Served = HashMap<String, CancellationToken>;
 
 /// Answers calls, each in a task of its own, until it is done or the server says that nobody listens any more.
-pub async fn serve(link: Link, kubelet: Kubelet) {
+pub async fn serve(link: Link, kubelet: Kubelet, mounts: Arc<Mounts>) {
     let Some(mut calls) = link.take_calls() else { return };
     let mut served = Served::new();
     let mut answers = JoinSet::new();
@@ -58,8 +60,9 @@ pub async fn serve(link: Link, kubelet: Kubelet) {
         }
         let (kubelet, token, id) = (kubelet.clone(), CancellationToken::new(), call.id.clone());
         served.insert(id.clone(), token.clone());
+        let mounts = mounts.clone();
         answers.spawn(async move {
-            if let Some(Err(e)) = token.run_until_cancelled(answer(channel, call, kubelet)).await {
+            if let Some(Err(e)) = token.run_until_cancelled(answer(channel, call, kubelet, mounts)).await {
                 tracing::debug!("a stream ended: {e:#}");
             }
             Some(id)
@@ -67,7 +70,7 @@ pub async fn serve(link: Link, kubelet: Kubelet) {
     }
 }
 
-async fn answer(channel: Channel, call: pb::Call, kubelet: Kubelet) -> anyhow::Result<()> {
+async fn answer(channel: Channel, call: pb::Call, kubelet: Kubelet, mounts: Arc<Mounts>) -> anyhow::Result<()> {
     let pods = kubelet.pods().clone();
     let (send, outgoing) = mpsc::channel(32);
     send.send(pb::Frame { id: call.id, ..Default::default() }).await?;
@@ -82,6 +85,10 @@ async fn answer(channel: Channel, call: pb::Call, kubelet: Kubelet) -> anyhow::R
         Some(pb::call::Kind::PortForward(request)) => forward(&pods, request, &send, &mut incoming).await,
         Some(pb::call::Kind::Http(_)) => {
             carry(kubelet.connect(), &send, &mut incoming).await;
+            Ok(())
+        }
+        Some(pb::call::Kind::Driver(name)) => {
+            carry(mounts.connect(&name).await.map_err(anyhow::Error::msg)?, &send, &mut incoming).await;
             Ok(())
         }
         None => Err(StreamError::Failed("this agent does not know the call; upgrade it".into())),

@@ -1,9 +1,10 @@
-//! What the leader of this process's store does beside its controllers: it schedules pods, judges heartbeats, and issues certificates.
+//! What the leader of this process's store does beside its controllers: it schedules pods, judges heartbeats, issues certificates and calls volume drivers.
 
 use super::judge::{JUDGE_EVERY, Judge};
 use super::{Shared, certify, scheduling};
 use jiff::Timestamp;
 use skiff_apiserver::ApiServer;
+use skiff_drivers::Dial;
 use skiff_fleet::{Beats, Renewals};
 use skiff_manager::{Candidate, Judged, Leading, leadership, supervise};
 use skiff_reconcile::{Liveness, Settings};
@@ -14,7 +15,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 /// Runs as long as the process; acts while this server leads.
-pub async fn run(candidate: Candidate, (beats, renewals): (Arc<Beats>, Arc<Renewals>), shared: Arc<Shared>) {
+pub async fn run(
+    candidate: Candidate,
+    (beats, renewals): (Arc<Beats>, Arc<Renewals>),
+    dial: Dial,
+    shared: Arc<Shared>,
+) {
     leadership::run(candidate, |tasks, leading, judged| {
         renewals.lead(leading.term, leading.from_revision);
         let (heard, of) = ((beats.clone(), renewals.clone()), leading.clone());
@@ -23,6 +29,8 @@ pub async fn run(candidate: Candidate, (beats, renewals): (Arc<Beats>, Arc<Renew
         let (shared, of) = (shared.clone(), leading.clone());
         let certifying = move || certify::run(of.clone(), shared.clone());
         tasks.spawn(supervise::forever("certify", certifying));
+        let (dial, of) = (dial.clone(), leading.clone());
+        tasks.spawn(supervise::forever("drivers", move || skiff_drivers::run(of.clone(), dial.clone())));
         schedule(tasks, leading);
     })
     .await;

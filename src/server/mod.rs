@@ -9,6 +9,7 @@ mod authority;
 mod certify;
 mod descriptors;
 mod door;
+mod drivers;
 mod files;
 mod images;
 mod join;
@@ -329,7 +330,7 @@ async fn start_api(
     let sessions = Sessions { view: view.clone(), board, welcome, api: for_nodes };
     let renewals = Arc::new(Renewals::default());
     let leave = leave::ask(shared, &view, &renewals);
-    let fleet = FleetService { sessions, beats: beats.clone(), calls, figures, leave };
+    let fleet = FleetService { sessions, beats: beats.clone(), calls: calls.clone(), figures, leave };
     let api = api.with_grpc(door::open(fleet, shared.store.clone(), shared.authority.trust().clone()));
     let serving = api.clone();
     let listener = tokio::net::TcpListener::from_std(listener)?;
@@ -347,7 +348,7 @@ async fn start_api(
         };
         let (name, bundles) = (options.name.clone(), shared.authority.bundles());
         let candidate = Candidate { name, api: api.clone(), view, changes, settings, bundles };
-        tokio::spawn(leader::run(candidate, (beats, renewals), shared.clone()));
+        tokio::spawn(leader::run(candidate, (beats, renewals), drivers::dial(calls), shared.clone()));
     }
     Ok(api)
 }

@@ -11,6 +11,7 @@ mod busybox;
 mod certificates;
 mod choices;
 mod container;
+mod csi;
 mod debug;
 mod fencing;
 mod first_hour;
@@ -64,6 +65,7 @@ static MACHINES: Mutex<()> = Mutex::new(());
 type Scenario = fn(&Local) -> anyhow::Result<()>;
 
 fn main() {
+    csi::driver::maybe_run();
     skiff_identity::install_crypto();
     // Namespaces, mounts and control groups need root; where everything must run, the lack of it is a failure.
     let root = nix::unistd::geteuid().is_root();
@@ -157,6 +159,8 @@ fn main() {
         work("pods: image_volumes", local_storage::images),
         work("a_user_gets_a_certificate_by_request", requests::a_user_of_ones_own),
         work("storage: shared", storage::shared),
+        work("storage: a_csi_driver", csi::a_driver),
+        first("storage: databases_move_with_their_volumes", csi::databases::survive),
         work("storage: other_sources", storage::other_sources),
         first("first_hour: nginx_and_redis", first_hour::web::nginx_and_redis),
         first("first_hour: wordpress_and_mariadb", first_hour::blog::wordpress),

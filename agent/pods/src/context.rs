@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use k8s_openapi::api::core::v1::Pod;
 use skiff_runtime::Runtime;
+use skiff_volumes::Mounts;
 use tokio::sync::{mpsc, watch};
 
 use crate::desired::{Desired, PodEvent, Report};
@@ -59,6 +60,8 @@ pub struct PodsDeps {
     pub runtime: Runtime,
     /// Addresses.
     pub network: Arc<dyn PodNetwork>,
+    /// Volumes of drivers and servers.
+    pub mounts: Arc<Mounts>,
     /// Service account tokens.
     pub tokens: Arc<dyn TokenSource>,
     /// Images.
@@ -98,7 +101,8 @@ impl Context {
 
     /// Where a pod's volumes are; `own`: its directory for those that end with it.
     pub fn places<'a>(&'a self, own: &'a Path, now: &'a Desired) -> Places<'a> {
-        Places { own, kept: &self.config.volumes_dir, node: &self.config.node_name, volumes: &now.volumes }
+        let kubelet = &self.deps.mounts.dir;
+        Places { own, kubelet, kept: &self.config.volumes_dir, node: &self.config.node_name, volumes: &now.volumes }
     }
 
     /// What the node knows about a pod.

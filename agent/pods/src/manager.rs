@@ -23,6 +23,7 @@ use crate::objects::Key;
 use crate::pressure::conditions::Strain;
 use crate::pressure::watcher;
 use crate::spec::translate::{PodPaths, identity};
+use crate::steps::mounts;
 use crate::storage::reclaim;
 use crate::streams::visible::Directory;
 
@@ -62,6 +63,8 @@ impl Pods {
         };
         manager.recover().await?;
         let mut tasks = JoinSet::new();
+        let unknown = manager.ctx.deps.mounts.pods().into_iter().filter(|uid| !manager.pods.contains_key(uid));
+        tasks.spawn(mounts::sweep(manager.ctx.clone(), unknown.collect()));
         tasks.spawn(reclaim::run(manager.ctx.clone(), directory.clone()));
         tasks.spawn(watcher::run(manager.ctx.clone(), directory.clone()));
         tasks.spawn(manager.run());

@@ -10,11 +10,8 @@ use serde_json::Value;
 pub const PREFIX: &str = "skiff: ";
 
 /// Volumes of pods that are not mounted.
-const VOLUMES: &[(&str, &str)] = &[
-    ("csi", "drivers are not called yet, so the pod will not start"),
-    ("nfs", "network volumes are not mounted yet, so the pod will not start"),
-    ("iscsi", "network volumes are not mounted yet, so the pod will not start"),
-];
+const VOLUMES: &[(&str, &str)] =
+    &[("iscsi", "such volumes are mounted by a CSI driver only, so the pod will not start")];
 
 /// Tells `text` about a write through the object's own path.
 pub(crate) fn on_own_path(found: &mut Vec<String>, subresource: &str, text: &str) {
@@ -61,10 +58,10 @@ mod tests {
         check("", "pods", "resize", json!({}), &[]);
         check("", "pods", "ephemeralcontainers", json!({}), &[]);
         let spec = json!({
-            "volumes": [{"emptyDir": {"sizeLimit": "1Gi"}}, {"image": {}}, {"persistentVolumeClaim": {"claimName": "c"}}, {"nfs": {}}],
+            "volumes": [{"emptyDir": {"sizeLimit": "1Gi"}}, {"image": {}}, {"persistentVolumeClaim": {"claimName": "c"}}, {"iscsi": {}}],
             "containers": [{"resources": {"limits": {"ephemeral-storage": "1Gi"}}}], "resourceClaims": [{"name": "r"}],
         });
-        let expect = ["volumes[3].nfs", "resourceClaims"];
+        let expect = ["volumes[3].iscsi", "resourceClaims"];
         check("", "pods", "", json!({"spec": spec}), &expect);
         check("apps", "deployments", "", json!({"spec": {"template": {"spec": spec}}}), &expect);
     }

@@ -24,6 +24,7 @@
 mod autoscaler;
 mod bytes;
 pub mod claims;
+mod document;
 mod follow;
 mod identities;
 mod identity;
@@ -47,6 +48,7 @@ mod view;
 
 pub use bytes::{Packed, without};
 pub use claims::ClaimState;
+pub use document::Document;
 pub use follow::{Guard, follow};
 pub use identity::Identity;
 pub use metadata::Labels;

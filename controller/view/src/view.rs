@@ -4,6 +4,7 @@
 //! share with the next view what did not change.
 
 use crate::bytes::Packed;
+use crate::document::Document;
 use crate::identities::Identities;
 use crate::identity::{Identity, Place};
 use crate::indexes::{Indexes, by_label, by_name, node};
@@ -66,6 +67,12 @@ tables! {
     persistent_volume_claims: PersistentVolumeClaim = ("", "persistentvolumeclaims"),
     persistent_volumes: PersistentVolume = ("", "persistentvolumes"),
     storage_classes: StorageClass = ("storage.k8s.io", "storageclasses"),
+    csi_drivers: Document = ("storage.k8s.io", "csidrivers"),
+    csi_nodes: Document = ("storage.k8s.io", "csinodes"),
+    volume_attachments: Document = ("storage.k8s.io", "volumeattachments"),
+    snapshots: Document = ("snapshot.storage.k8s.io", "volumesnapshots"),
+    snapshot_contents: Document = ("snapshot.storage.k8s.io", "volumesnapshotcontents"),
+    snapshot_classes: Document = ("snapshot.storage.k8s.io", "volumesnapshotclasses"),
     services: Service = ("", "services"),
     endpoints: Packed<Endpoints> = ("", "endpoints"),
     endpoint_slices: Packed<EndpointSlice> = ("discovery.k8s.io", "endpointslices"),
@@ -196,6 +203,7 @@ impl View {
         let is_served = |one: &Identity| kinds.stored(&one.resource.group, &one.resource.plural).is_some();
         let left: Vec<_> = self.identities.all().filter(|one| !is_served(one)).cloned().collect();
         for one in left {
+            self.table(&one.resource).into_iter().for_each(|table| table.remove(&one.key));
             self.identities.set(&Place { resource: one.resource.clone(), key: one.key.clone() }, None);
         }
         self.kinds = Some(kinds);

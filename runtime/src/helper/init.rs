@@ -46,8 +46,8 @@ pub fn container(
     nix::unistd::setsid().map_err(|error| format!("start a session: {error}"))?;
     let outer = if sandbox.users.is_some() { &without_the_host(request)? } else { request };
     let any_device = outer.spec.security.privileged || outer.spec.mounts.iter().any(|mount| mount.devices);
-    let filtered =
-        !any_device && devices::confine(&request.cgroup).map_err(|error| format!("limit its devices: {error}"))?;
+    let filtered = !any_device
+        && devices::confine(&request.cgroup, &spec.devices).map_err(|error| format!("limit its devices: {error}"))?;
     request.cgroup.enter().map_err(|error| error.to_string())?;
     unshare(CloneFlags::CLONE_NEWCGROUP).map_err(|error| format!("make a control group namespace: {error}"))?;
     // Lowering it below the host's own takes a capability that a nested host may lack; that only changes who is killed first.

@@ -227,6 +227,12 @@ impl Link {
         }
     }
 
+    /// Tells an event about the node.
+    pub fn warn(&self, reason: &str, message: String) {
+        let (uid, reason) = (self.inner.machine.name().into(), reason.into());
+        self.tell(Up::Event(pb::Event { uid, r#type: "Warning".into(), reason, message, ..Default::default() }));
+    }
+
     /// Says which images the node has, if that is news.
     pub fn has_images(&self, images: serde_json::Value) {
         let before = lock(&self.inner.images).replace(images.clone());

@@ -122,6 +122,8 @@ pub struct Actor {
     refreshing: bool,
     /// The files that are being written are those of a sandbox that has gone.
     refreshing_in_vain: bool,
+    /// Something changed while they were being written.
+    refresh_again: bool,
     sandbox_backoff: Backoff,
     files_backoff: Backoff,
     /// The pod was over before this agent ever saw it: its status is not ours to write.
@@ -167,6 +169,7 @@ impl Actor {
             renew_ms: u64::MAX,
             refreshing: false,
             refreshing_in_vain: false,
+            refresh_again: false,
             sandbox_backoff: Backoff::default(),
             files_backoff: Backoff::default(),
             quiet: over,
@@ -233,6 +236,10 @@ impl Actor {
     pub async fn run(mut self) {
         self.admit().await;
         self.take_stock();
+        // Its record may be older than those of its volumes, or lost.
+        if self.observed.sandbox == Sandbox::None && self.ctx.deps.mounts.pods().contains(&identity(self.pod()).uid) {
+            self.observed.sandbox = Sandbox::Lost;
+        }
         loop {
             self.observe().await;
             let now = now_ms();
@@ -482,6 +489,7 @@ impl Actor {
         // Whoever cannot write now is not woken for it again: the next files that are written set a new time.
         self.renew_ms = u64::MAX;
         let Some(made) = self.made.clone() else { return };
+        self.refresh_again = self.refreshing;
         if self.refreshing || (!first && self.observed.volumes != Volumes::Ready) {
             return;
         }

@@ -175,7 +175,7 @@ impl Actor {
             _ if in_vain => self.observed.volumes = Volumes::None,
             _ if self.made.is_none() || (first && self.observed.volumes != Volumes::Preparing) => {}
             Ok(renew_ms) => {
-                self.renew_ms = renew_ms;
+                self.renew_ms = if self.refresh_again { now } else { renew_ms };
                 self.files_backoff = Backoff::default();
                 if first {
                     self.observed.volumes = Volumes::Ready;

@@ -87,9 +87,6 @@ pub fn unsupported_container(pod: &Pod, container: &Container) -> Result<(), Str
     {
         return Err("procMount: Unmasked needs hostUsers: false".into());
     }
-    if container.volume_devices.iter().flatten().next().is_some() {
-        return Err("volumeDevices: this node provides no block volumes".into());
-    }
     Ok(())
 }
 
@@ -269,6 +266,5 @@ mod tests {
         );
         container(json!({"securityContext": {"procMount": "Unmasked"}}), "hostUsers");
         container(json!({"securityContext": {"appArmorProfile": {"type": "RuntimeDefault"}}}), "AppArmor");
-        container(json!({"volumeDevices": [{"name": "v", "devicePath": "/dev/x"}]}), "block volumes");
     }
 }

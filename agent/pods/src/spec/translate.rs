@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, Pod, SecurityContext};
 use skiff_api::expand::expand;
-use skiff_runtime::{ContainerSpec, ImageConfig, LogSpec, Mount, PodSpec, Resources, Security};
+use skiff_runtime::{ContainerSpec, Device, ImageConfig, LogSpec, Mount, PodSpec, Resources, Security};
 
 use crate::life::observed::container_id;
 use crate::spec::admit::has_own_users;
@@ -163,6 +163,7 @@ impl Parts<'_> {
                 .filter(|dir| !dir.is_empty())
                 .unwrap_or_else(|| image.working_dir.clone()),
             mounts: self.mounts(&own)?,
+            devices: self.volume_devices()?,
             resources: container_resources(container),
             security: security(self.pod, container, image)?,
             tty: container.tty.unwrap_or(false),
@@ -177,6 +178,23 @@ impl Parts<'_> {
         })
     }
 
+    fn volume_devices(&self) -> Result<Vec<Device>, String> {
+        let privileged = self.container.security_context.as_ref().and_then(|context| context.privileged) == Some(true);
+        let each = self.container.volume_devices.iter().flatten().map(|wanted| {
+            let (name, target) = (&wanted.name, wanted.device_path.clone());
+            let place = self.places.iter().find(|place| place.name == *name && place.is_device());
+            let place = place
+                .ok_or_else(|| format!("volume {name} has volumeMode Filesystem, but is specified in volumeDevices"))?;
+            if privileged && target.starts_with("/dev/") {
+                return Err(format!(
+                    "a privileged container has the node's own /dev: give {name} a devicePath elsewhere"
+                ));
+            }
+            Ok(Device { source: place.path.clone(), target, read: true, write: !place.read_only })
+        });
+        each.collect()
+    }
+
     fn mounts(&self, env: &BTreeMap<&str, &str>) -> Result<Vec<Mount>, String> {
         let privileged =
             self.container.security_context.as_ref().and_then(|context| context.privileged).unwrap_or(false);
@@ -185,6 +203,9 @@ impl Parts<'_> {
             let place = self.places.iter().find(|place| place.name == wanted.name);
             let place =
                 place.ok_or_else(|| format!("the volume mount {:?} names no volume of the pod", wanted.name))?;
+            if place.is_device() {
+                return Err(format!("volume {} has volumeMode Block, but is specified in volumeMounts", wanted.name));
+            }
             let sub_path = match wanted.sub_path_expr.as_deref().filter(|text| !text.is_empty()) {
                 Some(text) => expand(text, |name| env.get(name).map(|value| value.to_string())),
                 None => wanted.sub_path.clone().unwrap_or_default(),

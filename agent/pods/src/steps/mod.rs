@@ -2,5 +2,7 @@
 
 pub mod images;
 pub mod kill;
+pub mod mounts;
 pub mod prepare;
+pub mod sizes;
 pub mod start;

@@ -16,6 +16,7 @@ use crate::life::lease;
 use crate::spec::admit;
 use crate::spec::fields::Situation;
 use crate::spec::translate::{PodPaths, host_ports, identity, pod_spec};
+use crate::steps::{mounts, sizes};
 use crate::storage::atomic;
 use crate::storage::files;
 use crate::storage::fs_group::give;
@@ -28,7 +29,7 @@ const TOKEN_FRESH: (u64, u64) = (4, 5);
 /// Why there is no sandbox: the event's reason, and a sentence.
 pub type SandboxError = (&'static str, String);
 
-/// Makes namespaces and wires them. A failure leaves nothing.
+/// Makes namespaces and wires them. A failure leaves nothing but volumes that are mounted, for the next attempt.
 pub async fn sandbox(
     ctx: &Context,
     pod: &Pod,
@@ -39,6 +40,7 @@ pub async fn sandbox(
     let level = ctx.now();
     let places = volumes::places(pod, ctx.places(&paths.volumes(), &level))
         .map_err(|why| ("FailedMount", format!("MountVolume.SetUp failed: {why}")))?;
+    mounts::set_up(ctx, pod, &places).await.map_err(|why| ("FailedMount", why))?;
     let hostname = files::hostname(pod, &ctx.config.node_name);
     let kernel_name = files::kernel_hostname(pod, &hostname, &ctx.config.cluster_domain).map_err(fail)?;
     let mut spec = pod_spec(pod, &kernel_name, &places, ctx.config.pod_pids_max, lease::is_needed(pod, &level));
@@ -83,7 +85,7 @@ pub async fn tear_down(ctx: &Context, pod: &Pod, made: Option<RuntimePod>) -> Re
     if pod.spec.as_ref().is_none_or(|spec| spec.host_network != Some(true)) {
         ctx.deps.network.detach(identity(pod).uid).await?;
     }
-    Ok(())
+    mounts::tear_down(ctx, pod).await
 }
 
 /// Writes everything that Skiff writes into a pod's volumes, and the pod's own small files. Gives the time at which a
@@ -113,6 +115,7 @@ pub async fn files(
         renew_ms = renew_ms.min(now_ms().saturating_add(life_ms / TOKEN_FRESH.1 * TOKEN_FRESH.0));
     }
     let texts = small_files(ctx, pod, ip);
+    let sized = sizes::enforce(ctx, pod, first);
     let (pod, made, paths, ctx) = (pod.clone(), made.clone(), paths.clone(), ctx.clone());
     let (desired, situation, capacity) = (ctx.now(), ctx.situation(ip), ctx.config.capacity);
     let written = tokio::task::spawn_blocking(move || {
@@ -124,6 +127,7 @@ pub async fn files(
         if first { give_volumes(&pod, &desired, at) } else { Ok(()) }
     });
     written.await.map_err(|error| format!("writing files ended: {error}"))??;
+    sized.await;
     Ok(renew_ms)
 }
 
@@ -225,7 +229,7 @@ fn fs_group(pod: &Pod) -> Option<u32> {
     context.fs_group.and_then(|group| u32::try_from(group).ok())
 }
 
-/// Whether a pod has volumes whose content follows objects.
+/// Whether a pod has volumes whose content or size follows objects.
 pub fn follows_objects(pod: &Pod) -> bool {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes.into_iter().any(|volume| {
@@ -233,5 +237,6 @@ pub fn follows_objects(pod: &Pod) -> bool {
             || volume.secret.is_some()
             || volume.projected.is_some()
             || volume.downward_api.is_some()
+            || volumes::claim(pod, volume).is_some()
     })
 }

@@ -6,5 +6,6 @@ pub mod files;
 pub mod fs_group;
 pub mod local_storage;
 pub mod mount_points;
+pub mod quota;
 pub mod reclaim;
 pub mod volumes;

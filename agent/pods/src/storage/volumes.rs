@@ -14,6 +14,8 @@ use k8s_openapi::api::core::v1::{
 use skiff_api::local_volumes::Local;
 use skiff_api::quantity::Quantity;
 use skiff_runtime::{Tmpfs, private};
+use skiff_volumes::terms::is_block;
+use skiff_volumes::{KubeletDir, Wanted};
 
 use crate::desired::Desired;
 use crate::objects::{Key, Objects};
@@ -42,6 +44,14 @@ impl Place {
     pub fn is_own(&self) -> bool {
         matches!(self.content, Content::Empty | Content::Files)
     }
+
+    /// Whether its `volumeMode` is Block.
+    pub fn is_device(&self) -> bool {
+        match &self.content {
+            Content::Mounted(wanted) => wanted.is_block(),
+            other => matches!(other, Content::Device(_)),
+        }
+    }
 }
 
 /// Where volumes are.
@@ -51,7 +61,9 @@ pub struct Places<'a> {
     pub own: &'a Path,
     /// The node's, for those that outlive it.
     pub kept: &'a Path,
-    /// Its name.
+    /// For those that are mounted.
+    pub kubelet: &'a KubeletDir,
+    /// The node's name.
     pub node: &'a str,
     /// By claim.
     pub volumes: &'a Objects<PersistentVolume>,
@@ -66,6 +78,10 @@ pub enum Content {
     Host(HostPathVolumeSource),
     /// A directory of the host that is there for pods alone.
     Local(HostPathVolumeSource),
+    /// A block device of the host that is there for pods alone.
+    Device(HostPathVolumeSource),
+    /// It is mounted on the node for this pod.
+    Mounted(Wanted),
     /// Files that follow objects.
     Files,
     /// What pods before it have left, for it and those that follow.
@@ -91,7 +107,7 @@ pub fn claim(pod: &Pod, volume: &Volume) -> Option<(Key, bool)> {
 }
 
 /// The place of a volume that is there by a claim.
-fn claimed(volume: &Volume, (key, read_only): (Key, bool), at: Places<'_>) -> Result<Place, String> {
+fn claimed(pod: &Pod, volume: &Volume, (key, read_only): (Key, bool), at: Places<'_>) -> Result<Place, String> {
     let bound = at.volumes.get(&key).ok_or_else(|| {
         format!(
             "the claim {:?} has no volume yet; `kubectl describe pvc {} -n {}` says what it waits for",
@@ -106,20 +122,35 @@ fn claimed(volume: &Volume, (key, read_only): (Key, bool), at: Places<'_>) -> Re
         }
         return Ok(place(at.kept.join(local.directory), Content::Kept));
     }
+    if let Some(wanted) = Wanted::of_claim(bound) {
+        return Ok(mounted(pod, volume, wanted, read_only, at));
+    }
     let spec = bound.spec.clone().unwrap_or_default();
-    let local = spec.local.map(|local| HostPathVolumeSource { path: local.path, type_: Some("Directory".into()) });
-    match (spec.host_path, local) {
-        (Some(source), _) => Ok(place(source.path.clone().into(), Content::Host(source))),
-        (None, Some(source)) => Ok(place(source.path.clone().into(), Content::Local(source))),
-        (None, None) => Err(format!(
-            "the volume {name:?} is of a kind that this node cannot mount; it has hostPath, local, and those of the class local-path"
+    let typed = |path: String, kind: &str| HostPathVolumeSource { path, type_: Some(kind.into()) };
+    match (is_block(&spec), spec.host_path, spec.local.map(|local| local.path)) {
+        (true, Some(HostPathVolumeSource { path, .. }), _) | (true, None, Some(path)) => {
+            Ok(place(path.clone().into(), Content::Device(typed(path, "BlockDevice"))))
+        }
+        (false, Some(source), _) => Ok(place(source.path.clone().into(), Content::Host(source))),
+        (false, None, Some(path)) => Ok(place(path.clone().into(), Content::Local(typed(path, "Directory")))),
+        (_, None, None) => Err(format!(
+            "the volume {name:?} is of a kind that this node cannot mount; it has csi, nfs, hostPath, local, and those of the class local-path"
         )),
     }
 }
 
+fn mounted(pod: &Pod, volume: &Volume, wanted: Wanted, read_only: bool, at: Places<'_>) -> Place {
+    let path = at.kubelet.here(&wanted.target(pod.metadata.uid.as_deref().unwrap_or_default()));
+    let read_only = read_only || wanted.is_read_only();
+    Place { name: volume.name.clone(), path, tmpfs: None, content: Content::Mounted(wanted), read_only }
+}
+
 fn place(pod: &Pod, volume: &Volume, at: Places<'_>) -> Result<Place, String> {
     if let Some(claim) = claim(pod, volume) {
-        return claimed(volume, claim, at);
+        return claimed(pod, volume, claim, at);
+    }
+    if let Some(wanted) = Wanted::of_pod(volume) {
+        return Ok(mounted(pod, volume, wanted, false, at));
     }
     let path = at.own.join(&volume.name);
     let memory = |size_bytes: u64, mode: u32| Some(Tmpfs { path: path.clone(), size_bytes, mode });
@@ -142,7 +173,7 @@ fn place(pod: &Pod, volume: &Volume, at: Places<'_>) -> Result<Place, String> {
     } else if let Some(source) = &volume.host_path {
         return Ok(Place {
             name: volume.name.clone(),
-            path: source.path.clone().into(),
+            path: at.kubelet.here(&source.path),
             tmpfs: None,
             content: Content::Host(source.clone()),
             read_only: false,
@@ -156,7 +187,7 @@ fn place(pod: &Pod, volume: &Volume, at: Places<'_>) -> Result<Place, String> {
         (memory(0, 0o755), Content::Files)
     } else {
         return Err(format!(
-            "the volume {:?} is of a kind that this node cannot provide; it has persistentVolumeClaim, emptyDir, hostPath, image, configMap, secret, downwardAPI and projected",
+            "the volume {:?} is of a kind that this node cannot provide; it has persistentVolumeClaim, csi, nfs, emptyDir, hostPath, image, configMap, secret, downwardAPI and projected",
             volume.name
         ));
     };
@@ -167,7 +198,8 @@ fn place(pod: &Pod, volume: &Volume, at: Places<'_>) -> Result<Place, String> {
 pub fn make(place: &Place, group: Option<u32>) -> Result<(), String> {
     let fail = |error: io::Error| format!("{}: {error}", place.path.display());
     match &place.content {
-        Content::Host(source) | Content::Local(source) => host_path(source),
+        Content::Host(source) | Content::Local(source) | Content::Device(source) => host_path(&place.path, source),
+        Content::Mounted(_) => Ok(()),
         // Laid out with each container that mounts it.
         Content::Image(_) => Ok(()),
         Content::Empty | Content::Files if place.tmpfs.is_some() => Ok(()),
@@ -204,8 +236,7 @@ pub fn share(path: &Path, group: Option<u32>, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, PermissionsExt::from_mode(mode | sticky))
 }
 
-fn host_path(source: &HostPathVolumeSource) -> Result<(), String> {
-    let path = Path::new(&source.path);
+fn host_path(path: &Path, source: &HostPathVolumeSource) -> Result<(), String> {
     let fail = |what: &str| Err(format!("hostPath type check failed: {} is not a {what}", source.path));
     let kind = fs::metadata(path).map(|metadata| metadata.file_type());
     let is = |test: &dyn Fn(&fs::FileType) -> bool| kind.as_ref().is_ok_and(test);
@@ -451,8 +482,13 @@ mod tests {
     fn memory_and_unknown_kinds() {
         let check = |volume: serde_json::Value, expect: Option<bool>| {
             let volume: Volume = serde_json::from_value(volume).unwrap();
-            let at =
-                Places { own: Path::new("/v"), kept: Path::new("/kept"), node: "n1", volumes: &Objects::default() };
+            let at = Places {
+                own: Path::new("/v"),
+                kept: Path::new("/kept"),
+                kubelet: &KubeletDir("/k".into()),
+                node: "n1",
+                volumes: &Objects::default(),
+            };
             let found = place(&Pod::default(), &volume, at);
             assert_eq!(found.ok().map(|place| place.tmpfs.is_some()), expect, "{volume:?}");
         };
@@ -473,7 +509,13 @@ mod tests {
             volumes.insert(("n".into(), "c".into()), Arc::new(bound));
             let mut wanted = volume.clone();
             wanted["name"] = json!("v");
-            let at = Places { own: Path::new("/own"), kept: Path::new("/kept"), node: "n1", volumes: &volumes };
+            let at = Places {
+                own: Path::new("/own"),
+                kept: Path::new("/kept"),
+                kubelet: &KubeletDir("/k".into()),
+                node: "n1",
+                volumes: &volumes,
+            };
             let found = place(&pod, &serde_json::from_value(wanted).unwrap(), at);
             match expect {
                 Ok((path, read_only)) => {
@@ -493,6 +535,6 @@ mod tests {
         check(claim("c", false), json!({"local": {"path": "/disk"}}), Ok(("/disk", false)));
         check(claim("other", false), local.clone(), Err("the claim \"other\" has no volume yet"));
         check(json!({"ephemeral": {}}), local, Err("the claim \"p-v\" has no volume yet"));
-        check(claim("c", false), json!({"nfs": {"server": "s", "path": "/"}}), Err("cannot mount"));
+        check(claim("c", false), json!({"fc": {}}), Err("cannot mount"));
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod, PodStatus};
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
 use skiff_pods::{
@@ -17,6 +17,7 @@ use skiff_pods::{
     PodsDeps, PressureConfig, RegistryImages, Report, TokenRequest, TokenSource,
 };
 use skiff_runtime::{ImageBuilder, ImageConfig, ImageStore, Runtime, RuntimeConfig, boottime_ms};
+use skiff_volumes::{Cluster, KubeletDir, Mounts};
 use tokio::sync::{mpsc, watch};
 
 pub const IMAGE: &str = "localhost/shell:v1";
@@ -121,6 +122,7 @@ impl Node {
         let deps = PodsDeps {
             runtime: runtime.clone(),
             network: Arc::new(Loopback::default()),
+            mounts: Mounts::open(KubeletDir(dir.join("kubelet")), dir.join("mounts"), Arc::new(NoCluster))?,
             tokens: Arc::new(Tokens),
             images,
             lease: watch::channel(Lease { until_ms: boottime_ms() + 600_000, revision: 0 }).1,
@@ -329,4 +331,23 @@ pub fn once(containers: &[Value], more: Value) -> Value {
         "volumes": [{"name": "v", "emptyDir": {}}]});
     merge(&mut spec, more);
     json!({ "spec": spec })
+}
+
+/// Drivers are tried in the scenarios.
+struct NoCluster;
+
+impl Cluster for NoCluster {
+    fn node(&self) -> &str {
+        "node-1"
+    }
+
+    fn request(&self, _: &'static str, _: String, _: Value) -> BoxFuture<'_, Result<(u16, Value), String>> {
+        async { Err("there is no cluster".into()) }.boxed()
+    }
+
+    fn volume(&self, _: &str, _: &str) -> Option<Arc<PersistentVolume>> {
+        None
+    }
+
+    fn warn(&self, _: &str, _: String) {}
 }

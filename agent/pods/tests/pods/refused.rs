@@ -46,13 +46,13 @@ fn what_nobody_would_give() -> Result<(), Failed> {
             json!({ "spec": spec })
         };
         node.apply("class", pod(json!({"runtimeClassName": "kata"}), json!({})));
-        node.apply("nfs", pod(json!({"volumes": [{"name": "v", "nfs": {"server": "x", "path": "/"}}]}), json!({})));
+        node.apply("fc", pod(json!({"volumes": [{"name": "v", "fc": {}}]}), json!({})));
         node.apply("armor", pod(json!({}), json!({"appArmorProfile": {"type": "RuntimeDefault"}})));
         let local = json!({"seccompProfile": {"type": "Localhost", "localhostProfile": "x.json"}});
         node.apply("local", pod(json!({}), local));
         node.until("a sandbox fails", |news| news.events.iter().any(|event| event.name == "class")).await?;
         node.happened("FailedCreatePodSandBox", "no runtime for")?;
-        node.until("a mount fails", |news| news.events.iter().any(|event| event.name == "nfs")).await?;
+        node.until("a mount fails", |news| news.events.iter().any(|event| event.name == "fc")).await?;
         node.happened("FailedMount", "of a kind that this node cannot provide")?;
         node.until_phase("armor", "Failed").await?;
         equal(node.status("armor").reason.as_deref(), Some("AppArmor"))?;

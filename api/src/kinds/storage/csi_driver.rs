@@ -64,7 +64,14 @@ impl Rules for CSIDriver {
         Generation::Of(&["spec"])
     }
 
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, _object: &Value) {
-        warnings::idle::on_own_path(out, subresource, "a CSIDriver is stored, but drivers are not called yet");
+    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
+        for (field, text) in [
+            ("requiresRepublish", "a volume is published once for each pod, and not again yet"),
+            ("storageCapacity", "nothing is placed by the room that a driver has yet"),
+        ] {
+            if meta::bool_at(object, &["spec", field]) {
+                warnings::idle::on_own_path(out, subresource, &format!("spec.{field}: {text}"));
+            }
+        }
     }
 }

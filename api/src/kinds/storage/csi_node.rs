@@ -17,10 +17,6 @@ impl Rules for CSINode {
         validate::drivers::node_change(errs, new, old);
     }
 
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, _object: &Value) {
-        warnings::idle::on_own_path(out, subresource, "a CSINode is stored, but volume drivers are not called yet");
-    }
-
     fn columns(&self) -> Vec<Column> {
         heads(&[("Drivers", "integer", 0, "How many drivers the node has"), AGE])
     }

@@ -36,12 +36,4 @@ impl Rules for VolumeAttachment {
             age(object, now),
         ]
     }
-
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, _object: &Value) {
-        warnings::idle::on_own_path(
-            out,
-            subresource,
-            "a VolumeAttachment is stored, but nothing is attached by it yet",
-        );
-    }
 }

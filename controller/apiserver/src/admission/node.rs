@@ -274,8 +274,14 @@ pub fn eviction(user: &UserInfo, pod: &Value) -> Result<(), Status> {
 
 /// A node gets tokens for its pods only: `request` names one by uid that runs here and asks for this audience.
 ///
-/// `pod` is the pod that the request is bound to, where there is one.
-pub fn token(user: &UserInfo, account: &str, request: &Value, pod: Option<&Value>) -> Result<(), Status> {
+/// `pod` is the pod that the request is bound to, where there is one; `of_drivers` are the audiences that the drivers of its volumes ask for.
+pub fn token(
+    user: &UserInfo,
+    account: &str,
+    request: &Value,
+    pod: Option<&Value>,
+    of_drivers: &[String],
+) -> Result<(), Status> {
     let Some(node) = user.node() else { return Ok(()) };
     let refuse = |why: &str| Err(Status::forbidden("", "serviceaccounts", account, why));
     let bound = |key: &str| meta::str_at(request, &["spec", "boundObjectRef", key]);
@@ -304,7 +310,7 @@ pub fn token(user: &UserInfo, account: &str, request: &Value, pod: Option<&Value
     let sources =
         meta::list_at(pod, &["spec", "volumes"]).iter().flat_map(|v| meta::list_at(v, &["projected", "sources"]));
     let mut tokens = sources.filter_map(|s| s.get("serviceAccountToken").filter(|t| t.is_object()));
-    if tokens.any(|token| meta::str_at(token, &["audience"]) == wanted) {
+    if tokens.any(|token| meta::str_at(token, &["audience"]) == wanted) || of_drivers.iter().any(|one| one == wanted) {
         return Ok(());
     }
     refuse(&format!(
@@ -448,7 +454,7 @@ mod tests {
         };
         let request = |kind: &str, uid: &str, audiences: Value| json!({"spec": {"audiences": audiences, "boundObjectRef": {"apiVersion": "v1", "kind": kind, "name": "p", "uid": uid}}});
         let check = |request: Value, pod: Option<Value>, expect: &str| {
-            let found = token(&user, "app", &request, pod.as_ref()).err().map(|s| s.message).unwrap_or_default();
+            let found = token(&user, "app", &request, pod.as_ref(), &[]).err().map(|s| s.message).unwrap_or_default();
             assert!(found.contains(expect) && found.is_empty() == expect.is_empty(), "{request}: {found}");
         };
         check(request("Pod", "u", json!([])), Some(pod("n1")), "");

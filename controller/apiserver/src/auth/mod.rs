@@ -8,6 +8,7 @@ pub mod impersonation_modes;
 pub mod ingress_secrets;
 pub mod jwt;
 pub mod node_rules;
+pub mod node_volumes;
 pub mod oidc;
 pub mod pod_graph;
 pub mod policy;

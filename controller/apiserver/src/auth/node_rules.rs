@@ -3,8 +3,8 @@
 //! Source: Kubernetes documentation, "Using Node Authorization", with its selectors (`AuthorizeNodeWithSelectors`). What a node may
 //! write into an object that it may touch is the matter of admission (`crate::admission::node`).
 
-use super::ingress_secrets;
 use super::rbac::Attributes;
+use super::{ingress_secrets, node_volumes};
 use crate::state::State;
 use crate::storage::keys;
 use crate::storage::read::Fresh;
@@ -36,9 +36,14 @@ pub async fn decide(state: &State, node: &str, wanted: &Attributes) -> Result<Re
                 unrelated()
             }
         }
+        Rule::IfUsed("volumeattachments") => match node_volumes::has_attachment(state, node, &wanted.name).await? {
+            true => Ok(()),
+            false => unrelated(),
+        },
         Rule::IfUsed(resource) => {
             let (namespace, name) = (&wanted.namespace, &wanted.name);
             let used = state.pods.uses(&state.store, node, resource, namespace, name).await?
+                || resource == "secrets" && node_volumes::has_secret(state, node, namespace, name).await?
                 || resource == "secrets" && ingress_secrets::has_certificate(state, node, namespace, name).await?;
             if used { Ok(()) } else { unrelated() }
         }
@@ -80,6 +85,7 @@ fn rule(node: &str, wanted: &Attributes) -> Rule {
             false => no("can only create tokens for individual service accounts"),
         },
         ("coordination.k8s.io", "leases", _) => lease(node, wanted),
+        ("storage.k8s.io", "volumeattachments", _) => get_only(verb, sub, "volumeattachments"),
         ("storage.k8s.io", "csinodes", "") => csi_node(node, wanted),
         ("", "nodes", "") if read => own_node(node, &wanted.name),
         ("", "nodes", "") => only(verb == "create" || write),

@@ -120,6 +120,15 @@ impl PodGraphCache {
         self.0.follow(store, keys::prefix_of("", "pods")).await;
     }
 
+    /// Namespace and name of the claims that the node's pods have.
+    pub fn claims(&self, node: &str) -> Vec<(String, String)> {
+        self.0.with(|graph| {
+            let used = graph.nodes.get(node).into_iter().flat_map(HashMap::keys);
+            let claims = used.filter(|(resource, ..)| *resource == "persistentvolumeclaims");
+            claims.map(|(_, namespace, name)| (namespace.clone(), name.clone())).collect()
+        })
+    }
+
     /// Whether a pod on the node uses the object, with every acknowledged write counted before a no.
     pub async fn uses(
         &self,

@@ -3,6 +3,7 @@
 use crate::admission::{self, Admission, Operation};
 use crate::answer::Answer;
 use crate::auth::authenticate::default_audiences;
+use crate::auth::node_volumes;
 use crate::call::Call;
 use crate::decode;
 use crate::metadata::{self, new_uid};
@@ -47,7 +48,8 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
     }
     let bound = sent.get("spec").and_then(|s| s.get("boundObjectRef")).filter(|b| !b.is_null()).cloned();
     let pod = pod_of_node(state, call, bound.as_ref()).await?;
-    admission::node::token(&call.user, &name, &sent, pod.as_ref())?;
+    let of_drivers = node_volumes::audiences(state, pod.as_ref().unwrap_or(&Value::Null)).await?;
+    admission::node::token(&call.user, &name, &sent, pod.as_ref(), &of_drivers)?;
     let audiences = audiences(state, &sent);
     let mut private = json!({"namespace": namespace, "serviceaccount": {"name": name, "uid": account_uid}});
     if let Some(reference) = &bound {

@@ -127,7 +127,12 @@ impl Case<'_> {
 
     fn show(&mut self, volume: &PersistentVolume) {
         let spec = volume.spec.clone().unwrap_or_default();
-        self.set_status(json!({"phase": "Bound", "accessModes": spec.access_modes, "capacity": spec.capacity}));
+        // A driver's volume is larger before its file system is: who has made that grow says so.
+        let is_driven = spec.csi.is_some() && Local::of(volume).is_none();
+        let shown = self.claim.status.as_ref().and_then(|status| status.capacity.clone()).filter(|_| is_driven);
+        self.set_status(
+            json!({"phase": "Bound", "accessModes": spec.access_modes, "capacity": shown.or(spec.capacity)}),
+        );
     }
 
     fn lose(&mut self, reason: &'static str, why: &str) {
@@ -245,6 +250,9 @@ impl Case<'_> {
         }
         if spec.access_modes.iter().flatten().any(|mode| !mode.starts_with("ReadWriteOnce")) {
             return Err("volumes of this class are on one node: only ReadWriteOnce and ReadWriteOncePod can be had");
+        }
+        if spec.data_source.is_some() || spec.data_source_ref.is_some() {
+            return Err("volumes of this class begin empty: a dataSource needs the class of a driver that can copy");
         }
         if spec.selector.is_some() {
             return Err("volumes of this class are made for their claim, which cannot select among them");

@@ -1,0 +1,70 @@
+//! Volumes that are mounted on the node: before their pod's sandbox is made, until after it has gone.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use skiff_volumes::{Ownership, Wanted};
+
+use crate::context::Context;
+use crate::spec::translate::identity;
+use crate::storage::fs_group::give;
+use crate::storage::volumes::{Content, Place};
+
+const RETRY: Duration = Duration::from_secs(10);
+
+/// Mounts what the pod has of drivers and servers. A pod that may be a driver finds the kubelet's directory shared.
+pub async fn set_up(ctx: &Context, pod: &Pod, places: &[Place]) -> Result<(), String> {
+    let dir = &ctx.deps.mounts.dir;
+    if places.iter().any(|place| place.path.starts_with(&dir.0)) {
+        dir.share()?;
+    }
+    for place in places {
+        let Content::Mounted(wanted) = &place.content else { continue };
+        let told = |why: &str| format!("MountVolume.SetUp failed for volume {:?} : {why}", wanted.name);
+        // A pod may name one claim twice.
+        let same: Vec<_> = places.iter().filter(|other| other.path == place.path).collect();
+        if same.iter().any(|other| other.content != place.content) {
+            return Err(told("another volume of the pod has the same name; give that one another"));
+        }
+        let place = Place { read_only: same.iter().all(|one| one.read_only), ..place.clone() };
+        mount(ctx, pod, wanted, place).await.map_err(|why| told(&why))?;
+    }
+    Ok(())
+}
+
+async fn mount(ctx: &Context, pod: &Pod, wanted: &Wanted, place: Place) -> Result<(), String> {
+    let context = pod.spec.as_ref().and_then(|spec| spec.security_context.clone()).unwrap_or_default();
+    let policy = match ctx.deps.mounts.set_up(pod, wanted, place.read_only).await? {
+        Ownership::Leave => return Ok(()),
+        Ownership::Give => context.fs_group_change_policy,
+        Ownership::GiveOnce => Some("OnRootMismatch".into()),
+    };
+    let Some(group) = context.fs_group.and_then(|group| u32::try_from(group).ok()) else { return Ok(()) };
+    let given = tokio::task::spawn_blocking(move || give(&place.path, group, policy.as_deref())).await;
+    given.map_err(std::io::Error::other).flatten().map_err(|error| format!("give it to the fsGroup: {error}"))
+}
+
+/// When nothing of the pod runs any more.
+pub async fn tear_down(ctx: &Context, pod: &Pod) -> Result<(), String> {
+    let undone = ctx.deps.mounts.tear_down(&identity(pod).uid).await;
+    if let Err(why) = &undone {
+        ctx.event(pod, None, true, "FailedUnmount", why.clone()).await;
+    }
+    undone
+}
+
+/// Unmounts the volumes of pods whose own records were lost. One that is still wanted gets a task, which does that itself.
+pub async fn sweep(ctx: Arc<Context>, mut uids: BTreeSet<String>) {
+    let Ok(level) = ctx.desired.clone().wait_for(|level| level.synced).await.map(|level| level.clone()) else { return };
+    uids.retain(|uid| level.pods.values().all(|pod| pod.metadata.uid.as_ref() != Some(uid)));
+    let mounts = &ctx.deps.mounts;
+    let each = uids.into_iter().map(|uid| async move {
+        while let Err(why) = mounts.tear_down(&uid).await {
+            tracing::warn!(pod = uid, "{why}; trying again");
+            tokio::time::sleep(RETRY).await;
+        }
+    });
+    futures_util::future::join_all(each).await;
+}

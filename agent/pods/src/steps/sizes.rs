@@ -1,0 +1,25 @@
+//! The sizes of a pod's volumes of `local-path`: put in force before it starts and when one grows, or said not to be.
+
+use k8s_openapi::api::core::v1::Pod;
+use skiff_api::local_volumes::Local;
+use skiff_volumes::terms::size_bytes;
+
+use crate::context::Context;
+use crate::storage::quota;
+use crate::storage::volumes::claim;
+
+/// Their directories are there. `first`: the pod has not been told yet.
+pub async fn enforce(ctx: &Context, pod: &Pod, first: bool) {
+    let level = ctx.now();
+    for volume in pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default() {
+        let bound = claim(pod, volume).and_then(|(key, _)| level.volumes.get(&key));
+        let Some((local, spec)) = bound.and_then(|bound| Local::of(bound).zip(bound.spec.as_ref())) else { continue };
+        let (path, size) = (ctx.config.volumes_dir.join(local.directory), size_bytes(spec).unsigned_abs());
+        if let Ok(Err(why)) = tokio::task::spawn_blocking(move || quota::limit(&path, size)).await
+            && first
+        {
+            let message = format!("The volume {:?} can grow beyond its size: {why}", volume.name);
+            ctx.event(pod, None, false, "VolumeSizeNotEnforced", message).await;
+        }
+    }
+}

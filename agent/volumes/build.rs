@@ -1,0 +1,10 @@
+//! Compiles the .proto files in pure Rust (protox), so that no protoc is needed.
+
+const FILES: [&str; 2] = ["csi.proto", "registration.proto"];
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    for file in FILES {
+        println!("cargo:rerun-if-changed={file}");
+    }
+    Ok(tonic_prost_build::configure().btree_map(".").compile_fds(protox::compile(FILES, ["."])?)?)
+}

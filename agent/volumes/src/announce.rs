@@ -1,0 +1,64 @@
+//! What the cluster hears of a node's drivers and their volumes: its CSINode, labels of topology, and the volumes that must not be taken from it.
+
+use crate::cluster::{Cluster, STORAGE};
+use crate::csi::NodeGetInfoResponse;
+use crate::records::Records;
+use serde_json::{Value, json};
+use skiff_api::meta;
+use std::collections::BTreeSet;
+
+fn path(cluster: &dyn Cluster) -> String {
+    format!("{STORAGE}/csinodes/{}", cluster.node())
+}
+
+/// The node has this driver.
+pub async fn driver(cluster: &dyn Cluster, name: &str, info: &NodeGetInfoResponse) -> Result<(), String> {
+    let segments = info.accessible_topology.clone().unwrap_or_default().segments;
+    let node = cluster.find(&cluster.node_path()).await?;
+    for (key, value) in &segments {
+        if let Some(has) = meta::label(&node, key).filter(|has| has != value) {
+            return Err(format!("it says that the node is in {key}={value}, and the node has that label with {has:?}"));
+        }
+    }
+    let lacks = |node: &Value| segments.keys().any(|key| meta::label(node, key).is_none());
+    let labels = |node: &Value| lacks(node).then(|| json!({"metadata": {"labels": segments}}));
+    cluster.change(&cluster.node_path(), "", labels).await?;
+
+    let mut entry = json!({"name": name, "nodeID": info.node_id, "topologyKeys": segments.keys().collect::<Vec<_>>()});
+    if info.max_volumes_per_node > 0 {
+        entry["allocatable"] = json!({"count": info.max_volumes_per_node.min(i32::MAX.into())});
+    }
+    if cluster.find(&path(cluster)).await?.is_null() {
+        let owner = json!({"apiVersion": "v1", "kind": "Node", "name": cluster.node(), "uid": meta::uid(&node)});
+        let object =
+            json!({"metadata": {"name": cluster.node(), "ownerReferences": [owner]}, "spec": {"drivers": [entry]}});
+        return cluster.post(&format!("{STORAGE}/csinodes"), object).await.map(drop);
+    }
+    // An entry cannot change, only go and come.
+    keep_drivers(cluster, |other| other != name).await?;
+    let add = |object: &Value| {
+        let all = [meta::list_at(object, &["spec", "drivers"]), std::slice::from_ref(&entry)].concat();
+        Some(json!({"spec": {"drivers": all}}))
+    };
+    cluster.change(&path(cluster), "", add).await
+}
+
+/// The node has no drivers but these.
+pub async fn keep_drivers(cluster: &dyn Cluster, stays: impl Fn(&str) -> bool) -> Result<(), String> {
+    let patch = |object: &Value| {
+        let all = meta::list_at(object, &["spec", "drivers"]);
+        let left: Vec<_> = all.iter().filter(|one| stays(meta::str_at(one, &["name"]))).collect();
+        (left.len() < all.len()).then(|| json!({"spec": {"drivers": left}}))
+    };
+    cluster.change(&path(cluster), "", patch).await
+}
+
+/// Every attached volume that has a record is in use.
+pub async fn in_use(cluster: &dyn Cluster, records: &Records) -> Result<(), String> {
+    let patch = |node: &Value| {
+        let names: BTreeSet<_> = records.find(|_| true).into_iter().filter_map(|one| Some(one.attachment?.1)).collect();
+        let told = meta::list_at(node, &["status", "volumesInUse"]).iter().filter_map(Value::as_str);
+        told.ne(names.iter().map(String::as_str)).then(|| json!({"status": {"volumesInUse": names}}))
+    };
+    cluster.change(&cluster.node_path(), "/status", patch).await
+}

@@ -1,0 +1,68 @@
+//! A volume that its driver has made larger: the node has what is on it follow, and says so at the claim.
+
+use crate::calls::ask;
+use crate::cluster::Cluster;
+use crate::csi::{CapacityRange, NodeExpandVolumeRequest};
+use crate::records::Record;
+use crate::registry::{EXPAND_VOLUME, Registry, SINGLE_NODE_MULTI_WRITER};
+use crate::terms::{Driven, RESIZE_PENDING, size_bytes};
+use serde_json::{Value, json};
+use skiff_api::meta;
+use skiff_api::quantity::Quantity;
+
+const FAILED: &str = "NodeResizeError";
+
+/// True when the claim has its volume's size.
+pub async fn follow(
+    cluster: &dyn Cluster,
+    registry: &Registry,
+    record: &Record,
+    volume: Driven<'_>,
+) -> Result<bool, String> {
+    let Some((namespace, name)) = &record.claim else { return Ok(true) };
+    let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}");
+    let claim = cluster.find(&path).await?;
+    let has = Quantity::from_value(&claim["status"]["capacity"]["storage"]);
+    if has.is_some_and(|has| has.value() >= size_bytes(volume.spec)) {
+        return Ok(true);
+    }
+    if !meta::list_at(&claim, &["status", "conditions"]).iter().any(|one| one["type"] == RESIZE_PENDING) {
+        return Ok(false);
+    }
+    let grown = expand(cluster, registry, record, volume).await;
+    let patch = |claim: &Value| {
+        let mut conditions = meta::list_at(claim, &["status", "conditions"]).to_vec();
+        conditions.retain(|one| one["type"] != FAILED && (grown.is_err() || one["type"] != RESIZE_PENDING));
+        let status = match &grown {
+            Ok(()) => {
+                json!({"conditions": conditions, "capacity": volume.spec.capacity, "allocatedResourceStatuses": null})
+            }
+            Err(why) => {
+                conditions.push(json!({"type": FAILED, "status": "True", "message": why}));
+                json!({"conditions": conditions})
+            }
+        };
+        Some(json!({"status": status}))
+    };
+    cluster.change(&path, "/status", patch).await?;
+    grown.map(|()| true)
+}
+
+async fn expand(cluster: &dyn Cluster, registry: &Registry, record: &Record, volume: Driven<'_>) -> Result<(), String> {
+    let driver = registry.get(&record.driver).await?;
+    if !driver.can.has(EXPAND_VOLUME) {
+        return Err(format!("the driver {} makes no volumes larger on nodes", driver.name));
+    }
+    let mut capability = volume.capability();
+    capability.fit(driver.can.has(SINGLE_NODE_MULTI_WRITER));
+    let request = NodeExpandVolumeRequest {
+        volume_id: record.handle.clone(),
+        volume_path: record.target.clone(),
+        capacity_range: Some(CapacityRange { required_bytes: size_bytes(volume.spec) }),
+        staging_target_path: record.staging.clone(),
+        volume_capability: Some(capability),
+        secrets: cluster.secrets(volume.source.node_expand_secret_ref.as_ref()).await?,
+    };
+    ask("NodeExpandVolume", driver.client().await?.node_expand_volume(request)).await?;
+    Ok(())
+}

@@ -1,0 +1,88 @@
+//! Directories of NFS servers, mounted by the kernel's client. What `mount.nfs` would do before is done here: the server's name becomes an address, and a version is found.
+//!
+//! Source of the options: nfs(5), mount(8).
+
+use crate::paths::{is_mounted, make};
+use k8s_openapi::api::core::v1::NFSVolumeSource;
+use nix::errno::Errno;
+use nix::mount::{MntFlags, MsFlags, umount2};
+use std::net::{IpAddr, ToSocketAddrs as _};
+use std::path::Path;
+
+/// Options that are the mount's, and those that only the program `mount` reads.
+const FLAGS: [(&str, MsFlags); 11] = [
+    ("ro", MsFlags::MS_RDONLY),
+    ("nosuid", MsFlags::MS_NOSUID),
+    ("nodev", MsFlags::MS_NODEV),
+    ("noexec", MsFlags::MS_NOEXEC),
+    ("noatime", MsFlags::MS_NOATIME),
+    ("nodiratime", MsFlags::MS_NODIRATIME),
+    ("relatime", MsFlags::MS_RELATIME),
+    ("rw", MsFlags::empty()),
+    ("defaults", MsFlags::empty()),
+    ("nofail", MsFlags::empty()),
+    ("_netdev", MsFlags::empty()),
+];
+
+/// The flags, and what the kernel is told in each attempt. Version 3 is taken only when it is asked for: its locks need a daemon on the node.
+fn attempts(options: &[String], address: IpAddr) -> (MsFlags, Vec<String>) {
+    let (mut flags, mut data, mut versions) = (MsFlags::empty(), format!("addr={address}"), vec!["4.2", "4.1", "4.0"]);
+    for option in options.iter().flat_map(|several| several.split(',')) {
+        match (FLAGS.iter().find(|(name, _)| *name == option), option.split_once('=')) {
+            (Some((_, flag)), _) => flags |= *flag,
+            (_, Some(("vers" | "nfsvers", "4"))) => {}
+            (_, Some(("vers" | "nfsvers", version))) => versions = vec![version],
+            _ => data = format!("{data},{option}"),
+        }
+    }
+    (flags, versions.into_iter().map(|version| format!("vers={version},{data}")).collect())
+}
+
+/// Blocks until the server has answered, or the kernel gives up.
+pub fn mount(source: &NFSVolumeSource, options: &[String], target: &Path) -> Result<(), String> {
+    if is_mounted(target)? {
+        return Ok(());
+    }
+    make(target)?;
+    let server = source.server.trim_matches(['[', ']']);
+    let address = (server, 0).to_socket_addrs().ok().and_then(|all| all.min_by_key(|one| one.is_ipv6()));
+    let address = address.ok_or_else(|| format!("the node finds no address for the NFS server {server:?}"))?.ip();
+    let host = if server.contains(':') { format!("[{server}]") } else { server.to_owned() };
+    let export = format!("{host}:{}", source.path);
+    let (flags, attempts) = attempts(options, address);
+    for data in attempts {
+        return match nix::mount::mount(Some(export.as_str()), target, Some("nfs"), flags, Some(data.as_str())) {
+            Ok(()) => Ok(()),
+            Err(Errno::EPROTONOSUPPORT) => continue,
+            Err(Errno::ENODEV) => Err("this node's kernel has no NFS client; install its module nfs".into()),
+            Err(error) => Err(format!("mounting {export} by NFS with {data}: {}", error.desc())),
+        };
+    }
+    Err(format!(
+        "{export} is not served in that version of NFS; for version 3, give the mountOptions vers=3 and nolock"
+    ))
+}
+
+pub fn unmount(target: &Path) -> Result<(), String> {
+    if !is_mounted(target)? {
+        return Ok(());
+    }
+    let unmounted = umount2(target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
+    unmounted.map_err(|error| format!("unmounting {}: {}", target.display(), error.desc()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_the_kernel_is_told() {
+        let check = |options: &str, flags: MsFlags, expect: &str| {
+            let options: Vec<_> = options.split_whitespace().map(String::from).collect();
+            let found = attempts(&options, "::1".parse().unwrap());
+            assert_eq!((found.0, found.1.join(" ").as_str()), (flags, expect), "{options:?}");
+        };
+        check("", MsFlags::empty(), "vers=4.2,addr=::1 vers=4.1,addr=::1 vers=4.0,addr=::1");
+        check("hard nfsvers=3,nolock noatime _netdev", MsFlags::MS_NOATIME, "vers=3,addr=::1,hard,nolock");
+    }
+}

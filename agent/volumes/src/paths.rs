@@ -1,0 +1,113 @@
+//! The kubelet's directory, which the manifests of drivers name by heart. Where a node keeps it elsewhere (several nodes on one machine), pods and drivers still know it
+//! by that name.
+
+use nix::mount::{MsFlags, mount};
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+/// As pods and drivers know it.
+pub const KUBELET_DIR: &str = "/var/lib/kubelet";
+
+/// Where it is on this machine.
+#[derive(Clone, Debug)]
+pub struct KubeletDir(pub PathBuf);
+
+impl KubeletDir {
+    /// What a path of a pod or a driver is on this machine.
+    pub fn here(&self, path: &str) -> PathBuf {
+        Path::new(path).strip_prefix(KUBELET_DIR).map_or_else(|_| path.into(), |rest| self.0.join(rest))
+    }
+
+    /// Makes it, on a mount that is shared: what a driver mounts there reaches the node, and what is unmounted leaves the helpers of all pods too.
+    pub fn share(&self) -> Result<(), String> {
+        static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+        let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+        ["pods", "plugins", "plugins_registry"].into_iter().try_for_each(|name| make(&self.0.join(name)))?;
+        let share = || -> io::Result<()> {
+            let (dir, none) = (self.0.canonicalize()?, None::<&str>);
+            let found = mount_of(&fs::read("/proc/self/mountinfo")?, &dir);
+            if !found.is_shared {
+                if !found.is_at_path {
+                    mount(Some(&dir), &dir, none, MsFlags::MS_BIND | MsFlags::MS_REC, none)?;
+                }
+                mount(none, &dir, none, MsFlags::MS_SHARED | MsFlags::MS_REC, none)?;
+            }
+            Ok(())
+        };
+        share().map_err(|error| format!("making {} a shared mount: {error}", self.0.display()))
+    }
+
+    /// Removes what is empty at a path, and the empty directories above it that were made for it.
+    pub(crate) fn clear(&self, path: &str) {
+        let path = self.here(path);
+        if fs::symlink_metadata(&path).is_ok_and(|found| !found.is_file() || found.len() == 0) {
+            let _ = fs::remove_file(&path);
+        }
+        let is_ours = |dir: &&Path| dir.strip_prefix(&self.0).is_ok_and(|rest| rest.components().count() > 1);
+        // Below `plugins`, directories further up are those of other volumes too.
+        let levels = if path.starts_with(self.0.join("pods")) { usize::MAX } else { 2 };
+        for dir in path.ancestors().take_while(is_ours).take(levels) {
+            let _ = fs::remove_dir(dir);
+        }
+    }
+}
+
+pub(crate) fn make(dir: &Path) -> Result<(), String> {
+    let made = DirBuilder::new().recursive(true).mode(0o750).create(dir);
+    made.map_err(|error| format!("making {}: {error}", dir.display()))
+}
+
+/// Whether something is mounted at a path. The path itself is not touched: a file system that hangs would hold whoever does.
+pub(crate) fn is_mounted(path: &Path) -> Result<bool, String> {
+    let fail = |error| format!("looking for a mount at {}: {error}", path.display());
+    let path = match path.parent().unwrap_or(path).canonicalize() {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        dir => dir.map_err(fail)?.join(path.file_name().unwrap_or_default()),
+    };
+    Ok(mount_of(&fs::read("/proc/self/mountinfo").map_err(fail)?, &path).is_at_path)
+}
+
+/// Does what may wait for a file system beside the tasks.
+pub(crate) async fn aside<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?
+}
+
+#[derive(Default)]
+struct Mount {
+    is_at_path: bool,
+    is_shared: bool,
+}
+
+/// The mount on which a path lies, in a table as proc_pid_mountinfo(5) has it.
+fn mount_of(table: &[u8], path: &Path) -> Mount {
+    let table = String::from_utf8_lossy(table);
+    let above = table.lines().filter_map(|line| {
+        let mut fields = line.split(' ').skip(4);
+        let place = fields.next()?.replace("\\040", " ");
+        let is_shared = fields.take_while(|field| *field != "-").any(|field| field.starts_with("shared:"));
+        path.starts_with(&place).then(|| (place.len(), Mount { is_at_path: path == Path::new(&place), is_shared }))
+    });
+    above.max_by_key(|(length, _)| *length).unwrap_or_default().1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_nearest_mount_counts_and_of_those_the_last() {
+        let table = b"1 0 8:1 / / rw shared:1 - ext4 a rw\n2 1 8:2 / /a\\040b rw shared:2 - ext4 b rw\n3 2 8:3 / /a\\040b rw - nfs shared:/ rw";
+        let check = |path: &str, expect: (bool, bool)| {
+            let found = mount_of(table, Path::new(path));
+            assert_eq!((found.is_at_path, found.is_shared), expect, "{path}");
+        };
+        check("/a bc", (false, true));
+        check("/a b", (true, false));
+        check("/a b/c", (false, false));
+    }
+}

@@ -1,0 +1,133 @@
+//! What is decided where a wrong step would lose data or hand them to another.
+
+use crate::job::{Work, Write};
+use crate::run::jobs;
+use crate::world::{LABEL, World};
+use serde_json::{Value, json};
+use skiff_api::fencing::{FENCES, UNREACHABLE};
+use skiff_reconcile::{Liveness, NodeLiveness};
+use skiff_view::{Key, Resource, View};
+
+const GOING: &str = "2026-01-01T00:00:00Z";
+
+/// `group/plural/namespace/name`, and the object; its uid is its name.
+type Object = (&'static str, Value);
+
+/// The driver `d` on node `b`, and its volume `v`, bound to the claim `c`; later objects replace earlier ones, null removes. Node `a` is silent if `lapsed` says anything.
+#[track_caller]
+fn check(more: &[Object], lapsed: Option<bool>, expect: &[&str]) {
+    let usual = [
+        ("/pods/kube-system/d", json!({"metadata": {"labels": {LABEL: "d"}}, "spec": {"nodeName": "b"}})),
+        ("storage.k8s.io/csinodes//a", json!({"spec": {"drivers": [{"name": "d", "nodeID": "A"}]}})),
+        ("storage.k8s.io/csinodes//b", json!({"spec": {"drivers": [{"name": "d", "nodeID": "B"}]}})),
+        ("storage.k8s.io/storageclasses//k", json!({"provisioner": "d"})),
+        ("/persistentvolumeclaims/n/c", json!({"spec": {"volumeName": "v"}})),
+        volume("Delete", "Bound"),
+    ];
+    let mut view = View::default();
+    for (path, object) in usual.iter().chain(more) {
+        let [group, plural, namespace, name] = path.split('/').collect::<Vec<_>>()[..] else { panic!("{path}") };
+        let mut whole = object.clone();
+        for (field, value) in [("namespace", namespace), ("name", name), ("uid", name)] {
+            whole["metadata"][field] = value.into();
+        }
+        let bytes = (!object.is_null()).then(|| whole.to_string().into_bytes());
+        view.apply(&Resource::new(group, "v1", plural), &Key::new(namespace, name), bytes.as_deref()).unwrap();
+    }
+    let lost = lapsed.map(|lapsed| ("a".to_owned(), NodeLiveness::Lost { since: jiff::Timestamp::UNIX_EPOCH, lapsed }));
+    let said = |work: Work| match work {
+        Work::Stuck(why) => why,
+        Work::Call(call, _) => format!("{} {:?}", call.nodes.join(","), call.request),
+        Work::Write(Write::Delete(of)) => format!("delete {}", of.key),
+        Work::Write(Write::Create(value) | Write::Change(_, value) | Write::Status(_, value)) => value.to_string(),
+        Work::Write(Write::Event(_, message)) => message,
+    };
+    let world = World { view: &view, liveness: &Liveness(lost.into_iter().collect()) };
+    let found: Vec<_> = jobs(&world).into_iter().map(|job| said(job.work)).collect();
+    let fits = found.len() == expect.len() && found.iter().zip(expect).all(|(line, part)| line.contains(part));
+    assert!(fits, "{found:?} instead of {expect:?}");
+}
+
+fn volume(policy: &str, phase: &str) -> Object {
+    let spec = json!({"csi": {"driver": "d", "volumeHandle": "h"}, "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "2"},
+        "claimRef": {"namespace": "n", "name": "c", "uid": "c"}, "persistentVolumeReclaimPolicy": policy});
+    let metadata = json!({"annotations": {"pv.kubernetes.io/provisioned-by": "d"}});
+    ("/persistentvolumes//v", json!({"metadata": metadata, "spec": spec, "status": {"phase": phase}}))
+}
+
+fn attachment(going: Option<&str>) -> Object {
+    let metadata = json!({"deletionTimestamp": going, "finalizers": ["external-attacher/d"], "annotations": {"csi.alpha.kubernetes.io/node-id": "A"}});
+    let spec = json!({"nodeName": "a", "source": {"persistentVolumeName": "v"}});
+    ("storage.k8s.io/volumeattachments//x", json!({"metadata": metadata, "spec": spec, "status": {"attached": true}}))
+}
+
+/// It says that it uses the volume.
+fn node(taint: &str) -> Object {
+    let status = json!({"volumesInUse": ["kubernetes.io/csi/d^h"]});
+    (
+        "/nodes//a",
+        json!({"metadata": {"annotations": {FENCES: "true"}}, "spec": {"taints": [{"key": taint}]}, "status": status}),
+    )
+}
+
+#[test]
+fn a_volume_leaves_a_node_that_has_let_go_or_is_fenced() {
+    let pod = |path, node: &str| {
+        (
+            path,
+            json!({"spec": {"nodeName": node, "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]}}),
+        )
+    };
+    check(&[pod("/pods/n/p", "a"), pod("/pods/n/q", "b")], None, &[r#""nodeName":"a""#, "Multi-Attach"]);
+    check(&[attachment(None), ("/nodes//a", json!({}))], None, &["delete x"]);
+    check(&[attachment(None), node(""), pod("/pods/n/q", "b")], None, &["Multi-Attach"]);
+    check(&[attachment(None), node(UNREACHABLE)], Some(false), &[]);
+    check(&[attachment(None), node("")], Some(true), &[]);
+    check(&[attachment(None), node(UNREACHABLE)], Some(true), &["delete x"]);
+    check(&[attachment(None), node(UNREACHABLE), pod("/pods/n/p", "a")], Some(true), &[]);
+    check(&[attachment(None), node("node.kubernetes.io/out-of-service")], None, &["delete x"]);
+    check(&[attachment(Some(GOING)), node("")], None, &[]);
+    check(&[attachment(Some(GOING)), pod("/pods/n/q", "b")], None, &["Multi-Attach", "b Detach"]);
+}
+
+#[test]
+fn data_go_when_nobody_has_them_and_by_a_node_that_is_trusted() {
+    let (gone, released) = (|| ("/persistentvolumeclaims/n/c", Value::Null), || volume("Delete", "Released"));
+    check(&[gone(), released()], None, &["b Delete"]);
+    check(&[released()], None, &[]);
+    check(&[gone(), volume("Retain", "Released")], None, &[]);
+    check(&[gone(), released(), attachment(None), node("")], None, &[]);
+    let own = |kind: &str| {
+        let owner = json!({"apiVersion": "v1", "kind": kind, "name": "a", "uid": "a", "controller": true});
+        json!({"metadata": {"labels": {LABEL: "d"}, "ownerReferences": [owner]}, "spec": {"nodeName": "a"}})
+    };
+    check(&[gone(), released(), ("/pods/kube-system/d", own("DaemonSet"))], None, &["a Delete"]);
+    check(&[gone(), released(), ("/pods/kube-system/d", own("Node"))], None, &[]);
+    check(&[gone(), released(), ("/pods/kube-system/d", Value::Null), ("/pods/n/e", own("DaemonSet"))], None, &[]);
+}
+
+#[test]
+fn a_copy_is_of_ones_own_and_fits() {
+    let claim = |source: &Value, size: &str, mode: &str| {
+        let metadata = json!({"finalizers": ["skiff.dev/provisioning"], "annotations": {"volume.kubernetes.io/storage-provisioner": "d"}});
+        let spec = json!({"storageClassName": "k", "dataSourceRef": source, "volumeMode": mode, "resources": {"requests": {"storage": size}}});
+        ("/persistentvolumeclaims/n/copy", json!({"metadata": metadata, "spec": spec}))
+    };
+    let mut source = json!({"kind": "PersistentVolumeClaim", "name": "c"});
+    check(&[claim(&source, "2", "Filesystem")], None, &[r#"volume: Some(Handle { id: "h" })"#]);
+    check(&[claim(&source, "1", "Filesystem")], None, &["ask for that at least"]);
+    check(&[claim(&source, "2", "Block")], None, &["another volumeMode"]);
+    source["namespace"] = "other".into();
+    check(&[claim(&source, "2", "Filesystem")], None, &["own namespace"]);
+
+    let source = json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"});
+    let snapshot = json!({"spec": {"source": {"volumeSnapshotContentName": "t"}}, "status": {"boundVolumeSnapshotContentName": "t"}});
+    let content = json!({"spec": {"driver": "d", "volumeSnapshotRef": {"namespace": "other", "name": "s", "uid": "theirs"}},
+        "status": {"readyToUse": true, "snapshotHandle": "secret"}});
+    let stolen = [
+        claim(&source, "2", "Filesystem"),
+        ("snapshot.storage.k8s.io/volumesnapshots/n/s", snapshot),
+        ("snapshot.storage.k8s.io/volumesnapshotcontents//t", content),
+    ];
+    check(&stolen, None, &["is not there", "is not there"]);
+}

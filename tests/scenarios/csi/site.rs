@@ -1,0 +1,158 @@
+//! A cluster with the test's driver, and a namespace that uses it.
+
+use crate::busybox;
+use crate::kubectl::Kubectl;
+use crate::local::{Local, text, wait_until};
+use anyhow::{Context as _, ensure};
+use serde_json::{Value, json};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+pub struct Site<'l> {
+    pub k: Kubectl<'l>,
+    pub system: Kubectl<'l>,
+    pub pool: PathBuf,
+    name: &'static str,
+}
+
+impl<'l> Site<'l> {
+    pub fn begin(local: &'l Local, name: &'static str) -> anyhow::Result<Site<'l>> {
+        busybox::image(local)?;
+        let (k, system) = (Kubectl::newest(local, name)?, Kubectl::newest(local, "kube-system")?);
+        let site = Site { k, system, pool: local.dir.join(name), name };
+        fs::create_dir_all(site.pool.join("disks"))?;
+        let driver = include_str!("driver.yaml").replace("$POOL", &site.pool.to_string_lossy());
+        let driver = driver.replace("$PROGRAM", &std::env::current_exe()?.to_string_lossy());
+        local.file(
+            "driver.yaml",
+            driver.replace("$LOADER", if Path::new("/lib64").exists() { "/lib64" } else { "/lib" }),
+        )?;
+        site.system.run("create --validate=false -f driver.yaml")?;
+        site.k.run(&format!("create namespace {name}"))?;
+        site.create(&[
+            class("moving", "Immediate"),
+            class("mean", "Immediate"),
+            class("pinned", "WaitForFirstConsumer"),
+        ])?;
+        let drivers = "get csinodes -o jsonpath={..drivers[*].name}";
+        site.explained(|| site.k.until(drivers, |all| all.matches(".test").count() == 4).map(drop))?;
+        Ok(site)
+    }
+
+    /// A failure comes with what the cluster and the driver have to say.
+    pub fn explained(&self, work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+        work().with_context(|| {
+            let lines = [
+                "get events -A --field-selector type=Warning",
+                "get pods,pvc,pv,volumeattachments -A",
+                "logs ds/disks",
+            ];
+            lines.map(|line| self.system.run(line).unwrap_or_default()).concat() + &self.read("calls")
+        })
+    }
+
+    pub fn create(&self, objects: &[Value]) -> anyhow::Result<()> {
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
+        self.k.pipe("create --validate=false -f -", &list.to_string()).map(drop)
+    }
+
+    /// Runs a script in a pod, once that is there.
+    pub fn within(&self, pod: &str, script: &str) -> anyhow::Result<String> {
+        self.k.run(&format!("wait --for=condition=Ready pod/{pod} --timeout=60s"))?;
+        Ok(self.k.run(&format!("exec {pod} -- sh -ec '{script}'"))?.trim().to_owned())
+    }
+
+    /// Waits for an event about an object; all that were told of it.
+    pub fn told(&self, about: &str, words: &str) -> anyhow::Result<String> {
+        let (namespace, selector) = (self.name, format!("involvedObject.name={about}"));
+        let line = ["get", "events", "-n", namespace, "--field-selector", &selector, "-o", "json"];
+        self.k.local.until(&line, |said| said.contains(words))
+    }
+
+    /// A file of the pool.
+    pub fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.pool.join(name)).unwrap_or_default()
+    }
+
+    /// The loop devices of the pool's files.
+    fn devices(&self) -> Vec<String> {
+        let all = Command::new("losetup").arg("--all").output().map(|said| text(&said.stdout)).unwrap_or_default();
+        let ours = all.lines().filter(|line| line.contains(&format!("{}/", self.pool.display())));
+        ours.filter_map(|line| line.split(':').next()).map(String::from).collect()
+    }
+
+    /// With the namespace, all goes: in the API, at the driver, on the nodes and in the kernel.
+    pub fn end(&self) -> anyhow::Result<()> {
+        self.k.run(&format!("delete namespace {} --timeout=60s", self.name))?;
+        let is_empty = |dir: PathBuf| wait_until(&format!("{dir:?} is empty"), || Ok(fs::read_dir(&dir)?.count() == 0));
+        is_empty(self.pool.join("disks"))?;
+        for dir in ["a1/agent/mounts", "a2/agent/mounts", "a1/agent/kubelet/pods", "a2/agent/kubelet/pods"] {
+            is_empty(self.k.local.dir.join(dir))?;
+        }
+        self.k.until("get pv,volumeattachments -o json", |all| !all.contains("disks.test"))?;
+        self.k.until("get nodes -o json", |all| !all.contains("kubernetes.io/csi/"))?;
+        wait_until("no namespace holds a mount of a disk", || Ok(self.devices().is_empty()))?;
+        ensure!(self.read("wrong").is_empty(), "{}", self.read("wrong"));
+        self.system.run("delete daemonset disks")?;
+        self.k.until("get csinodes -o json", |all| !all.contains(".test")).map(drop)
+    }
+}
+
+impl Drop for Site<'_> {
+    fn drop(&mut self) {
+        let _ = self.system.run("delete --ignore-not-found -f driver.yaml");
+        let _ = self.k.run("delete storageclass moving mean pinned");
+        let _ = self.k.run("uncordon a1 a2");
+        let _ = self.k.run("label nodes --all disks.test/rack-");
+        for device in self.devices() {
+            let _ = Command::new("losetup").args(["--detach", &device]).output();
+        }
+        let _ = fs::remove_dir_all(&self.pool);
+    }
+}
+
+/// The parameters that name a Secret for each purpose.
+pub fn secrets(purposes: &[&str]) -> Value {
+    let mut all = json!({});
+    for purpose in purposes {
+        let name = if purpose.starts_with("node") { "of-nodes" } else { "of-controllers" };
+        all[format!("csi.storage.k8s.io/{purpose}-secret-name")] = name.into();
+        all[format!("csi.storage.k8s.io/{purpose}-secret-namespace")] = "kube-system".into();
+    }
+    all
+}
+
+/// Its name is a parameter, too.
+fn class(name: &str, mode: &str) -> Value {
+    let mut parameters = secrets(&[
+        "provisioner",
+        "controller-publish",
+        "controller-expand",
+        "node-stage",
+        "node-publish",
+        "node-expand",
+    ]);
+    parameters["csi.storage.k8s.io/fstype"] = "ext4".into();
+    parameters[name] = "yes".into();
+    json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name}, "provisioner": "disks.test",
+        "volumeBindingMode": mode, "allowVolumeExpansion": true, "mountOptions": ["noatime"], "parameters": parameters})
+}
+
+/// `spec`: what it has beside the usual.
+pub fn claim(name: &str, class: &str, mut spec: Value) -> Value {
+    spec["storageClassName"] = class.into();
+    spec["accessModes"] = json!(["ReadWriteOnce"]);
+    spec["resources"] = json!({"requests": {"storage": "8Mi"}});
+    json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": spec})
+}
+
+/// It has the claim at `/data`, and is not root.
+pub fn pod(name: &str, node: &str, claim: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
+        "nodeSelector": {"kubernetes.io/hostname": node}, "terminationGracePeriodSeconds": 1, "securityContext": {"runAsUser": 33, "fsGroup": 44},
+        "containers": [{"name": "c", "image": busybox::IMAGE, "command": ["sh", "-c", "trap exit TERM; sleep 1000 & wait"],
+            "volumeMounts": [{"name": "v", "mountPath": "/data"}]}],
+        "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": claim}}],
+    }})
+}

@@ -1,0 +1,140 @@
+//! What people do with a driver's volumes: share, move, copy and enlarge them, use them raw, and have them for one pod.
+
+use super::site::{Site, claim, pod, secrets};
+use crate::local::text;
+use anyhow::ensure;
+use serde_json::{Value, json};
+use std::process::Command;
+
+const SNAPSHOTS: &str = "snapshot.storage.k8s.io";
+
+/// Two pods of a node share a volume; one on another node gets it after them, with what they wrote.
+pub fn files(site: &Site<'_>) -> anyhow::Result<()> {
+    site.create(&[claim("files", "moving", json!({})), pod("one", "a1", "files"), pod("two", "a1", "files")])?;
+    let mount = site.within("one", "echo first > /data/file; grep /data /proc/mounts")?;
+    ensure!(["/dev/loop", "ext4", "noatime"].iter().all(|part| mount.contains(part)), "{mount}");
+    site.create(&[pod("three", "a2", "files")])?;
+    site.told("three", "Multi-Attach error")?;
+    site.k.run("delete pod one --timeout=60s")?;
+    ensure!(site.within("two", "cat /data/file")? == "first");
+
+    let node = |name: &str| format!("--as system:node:{name} --as-group system:nodes");
+    site.system.run(&format!("get secret of-nodes {}", node("a1")))?;
+    site.system.refused(&format!("get secret of-nodes {}", node("a3")), &["no relationship"])?;
+    site.system.refused(&format!("get secret of-controllers {}", node("a1")), &["no relationship"])?;
+    let attached =
+        site.k.run(r#"get volumeattachments -o jsonpath={.items[?(@.spec.nodeName=="a1")].metadata.name}"#)?;
+    site.k.refused(&format!("get volumeattachment {attached} {}", node("a2")), &["no relationship"])?;
+
+    // Its object goes before it has ended.
+    site.k.run("delete pod two --force --grace-period=0")?;
+    ensure!(site.within("three", "cat /data/file")? == "first");
+    ensure!(site.read("forced").is_empty(), "it was taken from a node that had it mounted");
+    copies(site)
+}
+
+/// A snapshot has what was there then, a clone what is there now.
+fn copies(site: &Site<'_>) -> anyhow::Result<()> {
+    let kinds = [("", "s", "Namespaced"), ("Content", "contents", "Cluster"), ("Class", "classes", "Cluster")];
+    site.create(&kinds.map(|(kind, plural, scope)| definition(kind, plural, scope)))?;
+    let definitions = kinds.map(|(_, plural, _)| format!("crd/volumesnapshot{plural}.{SNAPSHOTS}")).join(" ");
+    site.k.run(&format!("wait --for=condition=Established {definitions}"))?;
+    let version = format!("{SNAPSHOTS}/v1");
+    site.create(&[
+        json!({"apiVersion": version, "kind": "VolumeSnapshotClass", "driver": "disks.test", "deletionPolicy": "Delete", "parameters": secrets(&["snapshotter"]),
+            "metadata": {"name": "usual", "annotations": {"snapshot.storage.kubernetes.io/is-default-class": "true"}}}),
+        json!({"apiVersion": version, "kind": "VolumeSnapshot", "metadata": {"name": "then"}, "spec": {"source": {"persistentVolumeClaimName": "files"}}}),
+    ])?;
+    site.k.will_say("get volumesnapshot then -o yaml", &["readyToUse: true", "2027-01-15T08:00:00Z"])?;
+    site.within("three", "echo second > /data/file; sync -f /data")?;
+    let original = json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "files"}});
+    site.create(&[
+        claim(
+            "restored",
+            "pinned",
+            json!({"dataSource": {"apiGroup": SNAPSHOTS, "kind": "VolumeSnapshot", "name": "then"}}),
+        ),
+        claim("clone", "pinned", original.clone()),
+        claim("no-clone", "local-path", original),
+    ])?;
+    site.create(&["restored", "clone", "no-clone"].map(|name| pod(name, "a2", name)))?;
+    ensure!(site.within("restored", "cat /data/file")? == "first");
+    ensure!(site.within("clone", "cat /data/file")? == "second");
+    site.told("no-clone", "begin empty")?;
+    site.k.says("describe pv", &["disks.test/rack in [a2]"])?;
+    site.k.run("delete volumesnapshot then --timeout=60s")?;
+    ensure!(site.read("calls").contains("DeleteSnapshot"));
+    site.k.run("delete pod three restored clone no-clone --timeout=60s")?;
+    site.k.run(&format!("delete {definitions} --timeout=60s")).map(drop)
+}
+
+/// Upstream's, where real files are at hand; otherwise one that takes anything.
+fn definition(kind: &str, plural: &str, scope: &str) -> Value {
+    let (kind, plural) = (format!("VolumeSnapshot{kind}"), format!("volumesnapshot{plural}"));
+    let file = format!("volume-snapshots/kubernetes-addons/volumesnapshots/crd/{SNAPSHOTS}_{plural}.yaml");
+    if let Some(real) = crate::real_files::folder().and_then(|folder| std::fs::read_to_string(folder.join(file)).ok()) {
+        return serde_yaml::from_str(&real).expect("a definition");
+    }
+    json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": format!("{plural}.{SNAPSHOTS}"), "annotations": {"api-approved.kubernetes.io": "unapproved"}},
+        "spec": {"group": SNAPSHOTS, "scope": scope, "names": {"kind": kind, "plural": plural}, "versions": [{
+            "name": "v1", "served": true, "storage": true, "subresources": {"status": {}},
+            "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}}]}})
+}
+
+fn raw_pod(name: &str, read_only: bool) -> Value {
+    let mut pod = pod(name, "a2", name);
+    pod["spec"]["securityContext"] = json!({});
+    pod["spec"]["volumes"][0]["persistentVolumeClaim"]["readOnly"] = read_only.into();
+    pod["spec"]["containers"][0]["volumeMounts"] = json!([]);
+    pod["spec"]["containers"][0]["volumeDevices"] = json!([{"name": "v", "devicePath": "/dev/disk"}]);
+    pod
+}
+
+/// A driver's device grows under its pod; one of the node is only read; and a pod opens its own alone.
+pub fn devices(site: &Site<'_>) -> anyhow::Result<()> {
+    let block = || json!({"volumeMode": "Block"});
+    site.create(&[claim("raw", "pinned", block()), raw_pod("raw", false), pod("mistaken", "a2", "raw")])?;
+    ensure!(site.within("raw", "echo raw | dd of=/dev/disk conv=fsync; blockdev --getsize64 /dev/disk")? == "8388608");
+    site.told("mistaken", "has volumeMode Block, but is specified in volumeMounts")?;
+    site.k.run(r#"patch pvc raw -p '{"spec":{"resources":{"requests":{"storage":"16Mi"}}}}'"#)?;
+    site.k.run("wait pvc/raw --for=jsonpath={.status.capacity.storage}=16Mi --timeout=60s")?;
+    ensure!(site.within("raw", "head -c 4 /dev/disk; blockdev --getsize64 /dev/disk")? == "raw\n16777216");
+
+    std::fs::write(site.pool.join("own"), "own\n".repeat(1024))?;
+    let device = text(&Command::new("losetup").args(["--find", "--show"]).arg(site.pool.join("own")).output()?.stdout);
+    let place = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["a2"]}]});
+    let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "own"}, "spec": {
+        "local": {"path": device.trim()}, "volumeMode": "Block", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "8Mi"},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [place]}}}});
+    site.create(&[volume, claim("own", "", block()), raw_pod("own", true)])?;
+    ensure!(site.within("own", "head -c 4 /dev/disk; ! echo no > /dev/disk")? == "own");
+    let minor = site.within("own", "echo $((0x$(stat -c %T /dev/disk)))")?;
+    site.within("raw", &format!("mknod /other b 7 {minor}; ! head -c 1 /other"))?;
+    site.k.run("delete pod/own pod/raw pod/mistaken pvc/own pv/own --timeout=60s")?;
+    ensure!(Command::new("losetup").args(["--detach", device.trim()]).status()?.success());
+    Ok(())
+}
+
+/// A driver that a registrar has named hears whose volume it is, with a token to prove it. Sizes of `local-path` are held, or the pod hears that they are not.
+pub fn inline(site: &Site<'_>) -> anyhow::Result<()> {
+    site.k.run("create secret generic own --from-literal key=of-nodes")?;
+    let of = |name: &str, driver: &str| {
+        let mut pod = pod(name, "a1", "");
+        pod["spec"]["volumes"] =
+            json!([{"name": "v", "csi": {"driver": driver, "nodePublishSecretRef": {"name": "own"}}}]);
+        pod
+    };
+    site.create(&[of("inline", "inline.test"), of("refused", "disks.test")])?;
+    let context = site.within("inline", "cat /data/context")?;
+    ensure!(
+        [r#"pod.name": "inline""#, "vault", "expirationTimestamp"].iter().all(|part| context.contains(part)),
+        "{context}"
+    );
+    site.told("refused", "volumeLifecycleModes")?;
+    site.create(&[claim("plain", "local-path", json!({})), pod("plain", "a1", "plain")])?;
+    if site.within("plain", "if dd if=/dev/zero of=/data/much bs=1M count=9; then echo fits; fi")? == "fits" {
+        site.told("plain", "VolumeSizeNotEnforced")?;
+    }
+    site.k.run("delete pod inline refused plain --timeout=60s").map(drop)
+}
