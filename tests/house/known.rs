@@ -29,6 +29,20 @@ pub const ELSEWHERE: &[(&str, &[&str])] = &[
     ("src/server/join.rs", &["expiration"]),
     ("runtime/src/image/distribution.rs", &["errors"]),
     ("src/agent/streams.rs", &["Width", "Height"]),
+    // Snapshots of volumes, whose kinds users define.
+    ("controller/drivers/src/snapshots.rs", &[]),
+    ("controller/drivers/src/reclaim.rs", &["status.readyToUse", "spec.source.volumeHandle"]),
+    (
+        "controller/drivers/src/provision.rs",
+        &[
+            "spec.sourceVolumeMode",
+            "spec.volumeSnapshotRef.uid",
+            "status.boundVolumeSnapshotContentName",
+            "status.readyToUse",
+            "status.restoreSize",
+            "status.snapshotHandle",
+        ],
+    ),
     // What a kubelet tells of its node's use.
     ("src/agent/kubelet/summary.rs", &[]),
     // Requests of admission, and the steps of JSON patches.

@@ -28,7 +28,11 @@ pub async fn driver(cluster: &dyn Cluster, name: &str, info: &NodeGetInfoRespons
     if info.max_volumes_per_node > 0 {
         entry["allocatable"] = json!({"count": info.max_volumes_per_node.min(i32::MAX.into())});
     }
-    if cluster.find(&path(cluster)).await?.is_null() {
+    let before = cluster.find(&path(cluster)).await?;
+    if meta::list_at(&before, &["spec", "drivers"]).contains(&entry) {
+        return Ok(());
+    }
+    if before.is_null() {
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": cluster.node(), "uid": meta::uid(&node)});
         let object =
             json!({"metadata": {"name": cluster.node(), "ownerReferences": [owner]}, "spec": {"drivers": [entry]}});

@@ -59,6 +59,20 @@ pub async fn ask<T>(method: &str, call: impl Future<Output = Result<Response<T>,
     answer.map(Response::into_inner).map_err(|status| Failure::of(method, &status))
 }
 
+/// The same of one that undoes something on the node: of a volume that is no more, nothing is to be undone.
+pub(crate) async fn undo<T>(
+    method: &str,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<(), Failure> {
+    let undone = async {
+        match call.await {
+            Err(status) if status.code() != Code::NotFound => Err(status),
+            _ => Ok(Response::new(())),
+        }
+    };
+    ask(method, undone).await
+}
+
 /// gRPC over a connection that is there already, for as long as that lasts.
 pub fn over(connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Channel {
     let mut connection = Some(TokioIo::new(connection));

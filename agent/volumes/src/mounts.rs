@@ -2,7 +2,7 @@
 //!
 //! Every step may be taken twice, so whoever fails begins again from the start. A driver is not believed: what it says it has mounted or unmounted is looked for.
 
-use crate::calls::{ask, connect};
+use crate::calls::{ask, connect, undo};
 use crate::cluster::{Cluster, STORAGE};
 use crate::csi::{
     NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest,
@@ -263,12 +263,12 @@ impl Mounts {
             let mut node = self.registry.get(&record.driver).await?.client().await?;
             let Record { handle: volume_id, target: target_path, staging: staging_target_path, .. } = record.clone();
             let request = NodeUnpublishVolumeRequest { volume_id: volume_id.clone(), target_path };
-            ask("NodeUnpublishVolume", node.node_unpublish_volume(request)).await?;
+            undo("NodeUnpublishVolume", node.node_unpublish_volume(request)).await?;
             clear(&record.target)?;
             let is_last = self.records.of_volume(record).iter().all(|other| other.target == record.target);
             if is_last && !record.staging.is_empty() {
                 let request = NodeUnstageVolumeRequest { volume_id, staging_target_path };
-                ask("NodeUnstageVolume", node.node_unstage_volume(request)).await?;
+                undo("NodeUnstageVolume", node.node_unstage_volume(request)).await?;
                 clear(&record.staging)?;
             }
         }

@@ -118,11 +118,17 @@ impl Registry {
                 match self.register(&socket, over(connection)).await {
                     Ok(None) => return,
                     Ok(Some(endpoint)) => {
+                        sleep(LOOK_EVERY).await;
                         while connect(&endpoint).await.is_ok() {
                             sleep(LOOK_EVERY).await;
                         }
                         (pause, told) = (LOOK_EVERY, false);
                         self.drivers.send_if_modified(|all| all.remove(&socket).is_some());
+                        // Its registrar would be told no meanwhile, and end too.
+                        while connect(&endpoint).await.is_err() {
+                            sleep(LOOK_EVERY).await;
+                        }
+                        continue;
                     }
                     Err(why) if std::mem::replace(&mut told, true) => tracing::debug!("registering: {}", short(&why)),
                     Err(why) => {

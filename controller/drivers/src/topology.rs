@@ -16,11 +16,14 @@ pub fn required(
     uid: &str,
 ) -> Result<Option<TopologyRequirement>, String> {
     let nodes = world.view.csi_nodes.iter().map(|(key, _)| key.name.as_str());
-    let nodes = nodes.filter(|name| node.map_or_else(|| is_allowed(class, &world.labels(name)), |node| node == *name));
+    let nodes = nodes.filter(|name| node.is_none_or(|node| node == *name) && is_allowed(class, &world.labels(name)));
     let places: BTreeSet<Texts> = nodes.filter_map(|name| place(world, name, &class.provisioner)).collect();
     if places.is_empty() {
-        let at = node.map_or("any node that the class allows".into(), |node| format!("node {node}, where the pod is"));
-        return Err(format!("the driver {} is not registered on {at}", class.provisioner));
+        let at = node.map_or("any node".into(), |node| format!("node {node}, where the pod is"));
+        return Err(format!(
+            "the driver {} is not registered on {at}, or the class does not allow that",
+            class.provisioner
+        ));
     }
     let requisite: Vec<_> =
         places.into_iter().filter(|one| !one.is_empty()).map(|segments| Topology { segments }).collect();

@@ -61,7 +61,7 @@ NodePublishVolume)
         mkdir -p "$TARGET" && mount --bind "$STAGING" "$TARGET"
     fi
     ;;
-NodeExpandVolume) losetup --set-capacity "$TARGET" ;;
+NodeExpandVolume) losetup --set-capacity "/dev/loop$((0x$(stat -c %T "$TARGET")))" ;;
 NodeUnpublishVolume) unmount "$TARGET" ;;
 NodeUnstageVolume)
     if [ -e "$STAGING/device" ]; then

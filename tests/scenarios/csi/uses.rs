@@ -98,7 +98,7 @@ pub fn devices(site: &Site<'_>) -> anyhow::Result<()> {
     ensure!(site.within("raw", "echo raw | dd of=/dev/disk conv=fsync; blockdev --getsize64 /dev/disk")? == "8388608");
     site.told("mistaken", "has volumeMode Block, but is specified in volumeMounts")?;
     site.k.run(r#"patch pvc raw -p '{"spec":{"resources":{"requests":{"storage":"16Mi"}}}}'"#)?;
-    site.k.run("wait pvc/raw --for=jsonpath={.status.capacity.storage}=16Mi --timeout=60s")?;
+    site.k.will_say("get pvc raw -o jsonpath={.status}", &["16Mi"])?;
     ensure!(site.within("raw", "head -c 4 /dev/disk; blockdev --getsize64 /dev/disk")? == "raw\n16777216");
 
     std::fs::write(site.pool.join("own"), "own\n".repeat(1024))?;

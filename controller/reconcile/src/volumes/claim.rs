@@ -222,7 +222,10 @@ impl Case<'_> {
                 self.tell(false, "FailedBinding", why);
             }
             outside => {
-                let told = PROVISIONER.iter().all(|name| self.has(name)) && (node.is_none() || self.has(SELECTED_NODE));
+                // The pod for which a node was named may have a successor on another.
+                let selected = self.claim.metadata.annotations.as_ref().and_then(|all| all.get(SELECTED_NODE));
+                let is_placed = node.is_none() || selected.map(String::as_str) == node_name;
+                let told = is_placed && PROVISIONER.iter().all(|name| self.has(name));
                 if !told {
                     let mut annotations = json!({PROVISIONER[0]: outside, PROVISIONER[1]: outside});
                     if let Some(node) = node_name {
