@@ -78,7 +78,10 @@ impl<'l> Site<'l> {
     /// The loop devices of the pool's files.
     fn devices(&self) -> Vec<String> {
         let all = Command::new("losetup").arg("--all").output().map(|said| text(&said.stdout)).unwrap_or_default();
-        let ours = all.lines().filter(|line| line.contains(&format!("{}/", self.pool.display())));
+        // Of a container that has ended, the kernel shows the end of the path only.
+        let (calls, own) = (self.read("calls"), self.pool.join("own").display().to_string());
+        let names: Vec<_> = calls.split_whitespace().filter(|word| word.starts_with("pvc-")).chain([&*own]).collect();
+        let ours = all.lines().filter(|line| names.iter().any(|name| line.contains(name)));
         ours.filter_map(|line| line.split(':').next()).map(String::from).collect()
     }
 
