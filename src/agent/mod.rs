@@ -27,6 +27,7 @@ mod reached;
 mod removed;
 mod streams;
 mod tables;
+mod volumes;
 pub mod wire;
 mod wiring;
 
@@ -39,6 +40,7 @@ use skiff_pods::{Directory, NodeCapacity, Pods, PodsConfig, PodsDeps, PressureCo
 use skiff_proto::fleet::Welcome;
 use skiff_runtime::{Runtime, RuntimeConfig};
 use std::net::IpAddr;
+use skiff_volumes::Mounts;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
@@ -98,6 +100,7 @@ fn answer(
     link: &link::Link,
     outside: &outside::Outside,
     checkup: axum::Router,
+    mounts: Arc<Mounts>,
 ) {
     let (silenced, counted) = (link.clone(), outside.clone());
     let silencing = Arc::new(move |how_long| silenced.fall_silent(how_long));
@@ -105,7 +108,7 @@ fn answer(
     let answers = kubelet::Kubelet::new(&options.node, &options.data_dir, about, silencing, counting, checkup);
     let (measured, to) = (answers.clone(), link.clone());
     tokio::spawn(supervise::forever("usage", move || kubelet::tell_usage(measured.clone(), to.clone())));
-    tokio::spawn(streams::serve(link.clone(), answers));
+    tokio::spawn(streams::serve(link.clone(), answers, mounts));
 }
 
 fn open_runtime(options: &Options, dir: &Path) -> anyhow::Result<Runtime> {
@@ -141,9 +144,11 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     peers::start(runtime.images(), &link, &options.node, (node_ips[0], options.registries.layer_port())).await?;
     let (desired_in, desired) = watch::channel(Arc::default());
     let (reports_in, reports) = mpsc::channel(1024);
+    let mounts = volumes::start(&options.node, &options.data_dir, &link)?;
     let deps = PodsDeps {
         runtime: runtime.clone(),
         network: Arc::new(wiring::PodLinks(network.clone())),
+        mounts: mounts.clone(),
         tokens: Arc::new(wiring::Tokens(link.clone())),
         images: Arc::new(images::ClusterImages::new(runtime.images().clone(), link.clone())),
         lease: link.lease(),
@@ -160,7 +165,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let outside = outside::start(options.ingress, options.network.ingress_proxy_protocol_from.clone())?;
     tokio::spawn(outside.clone().tell(link.clone()));
     tokio::spawn(link.clone().report(reports));
-    answer(&options, (pods.streams().clone(), settings), &link, &outside, checkup::route(&network, &names, &dir));
+    answer(&options, (pods.streams().clone(), settings), &link, &outside, checkup::route(&network, &names, &dir), mounts);
     let (following, node) = (link.clone(), options.node.clone());
     let desired_in = Arc::new(desired_in);
     let follow = move || {

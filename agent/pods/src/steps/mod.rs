@@ -2,6 +2,8 @@
 
 pub mod images;
 pub mod kill;
+pub mod mounts;
 pub mod prepare;
 pub mod pull;
+pub mod sizes;
 pub mod start;
