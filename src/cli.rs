@@ -22,7 +22,8 @@ pub(crate) enum Command {
     Down(up::DownArgs),
     Status(up::StatusArgs),
     Server(Box<run::ServerArgs>),
-    Agent(run::AgentArgs),
+    Agent(Box<run::AgentArgs>),
+    NodeShutdown(crate::agent::shutdown::ShutdownArgs),
     Build(build::BuildArgs),
     Container(container::ContainerArgs),
     #[command(flatten)]
@@ -66,6 +67,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
             go_along();
             block_on(2, crate::agent::run(args.options()?))?;
         }
+        Command::NodeShutdown(args) => crate::agent::shutdown::ask(&args)?,
         Command::Build(args) => return block_on(2, build::run(args)),
         Command::Container(args) => return block_on(2, container::run(args)),
         Command::Short(verb) => return block_on(2, container::run(verb.into())),

@@ -57,6 +57,7 @@ pub mod expand;
 pub mod expression;
 pub mod fairness;
 pub mod fencing;
+pub mod handlers;
 pub mod ingress;
 pub mod kinds;
 pub mod local_volumes;

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Context, Result, on};
-use crate::spec::{Resources, Stats};
+use crate::spec::{Details, Resources, Stats};
 
 /// Version 1 controllers that we use.
 const V1_CONTROLLERS: [&str; 6] = ["cpu", "cpuacct", "memory", "pids", "freezer", "devices"];
@@ -88,7 +88,8 @@ impl Cgroup {
     pub fn hand_down(&self) -> Result<()> {
         for (_, dir) in self.dirs.iter().filter(|_| self.unified) {
             let have = fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default();
-            for controller in V2_CONTROLLERS.iter().filter(|name| have.split_whitespace().any(|have| have == **name)) {
+            let wanted = V2_CONTROLLERS.iter().chain(&["hugetlb"]);
+            for controller in wanted.filter(|name| have.split_whitespace().any(|have| have == **name)) {
                 write(&dir.join("cgroup.subtree_control"), &format!("+{controller}"))?;
             }
         }
@@ -140,6 +141,19 @@ impl Cgroup {
             if wanted.memory_bytes > 0 && controller == "memory" {
                 set("memory.limit_in_bytes", wanted.memory_bytes.to_string())?;
             }
+            if wanted.memory_high_bytes > 0 && controller.is_empty() {
+                set("memory.high", wanted.memory_high_bytes.to_string())?;
+            }
+            for (page_bytes, bytes) in wanted.huge_pages.iter().filter(|_| controller.is_empty()) {
+                // By the second a program learns of its limit when it maps pages, not by a signal when it touches them.
+                for file in ["max", "rsvd.max"] {
+                    let written = set(&format!("hugetlb.{}.{file}", page_name(*page_bytes)), bytes.to_string());
+                    // A pod of an earlier version has no such files, and was promised nothing.
+                    if *bytes > 0 {
+                        written?;
+                    }
+                }
+            }
             if wanted.pids > 0 && (controller.is_empty() || controller == "pids") {
                 set("pids.max", wanted.pids.to_string())?;
             }
@@ -152,6 +166,9 @@ impl Cgroup {
         self.limit(&Resources { pids: 0, ..wanted.clone() })?;
         for (controller, dir) in &self.dirs {
             let lift = |file: &str, value: &str| write(&dir.join(file), value);
+            if self.unified && wanted.memory_high_bytes == 0 {
+                lift("memory.high", "max")?;
+            }
             match controller.as_str() {
                 "" if wanted.cpu_quota_us == 0 => lift("cpu.max", "max 100000")?,
                 "cpu" if wanted.cpu_quota_us == 0 => lift("cpu.cfs_quota_us", "-1")?,
@@ -166,9 +183,11 @@ impl Cgroup {
         Ok(())
     }
 
-    /// Moves the calling process into the group.
+    /// Moves the calling process, which has one thread, into the group.
     pub fn enter(&self) -> Result<()> {
-        self.dirs.iter().try_for_each(|(_, dir)| write(&dir.join("cgroup.procs"), "0"))
+        // To move a whole process the kernel stops all forks of the machine, and waits milliseconds for that; a thread that moves itself needs none of it.
+        let file = if self.unified { "cgroup.procs" } else { "tasks" };
+        self.dirs.iter().try_for_each(|(_, dir)| write(&dir.join(file), "0"))
     }
 
     /// Processes of the group itself, as numbers of the caller's PID namespace (others show as 0 and are left out).
@@ -283,6 +302,48 @@ impl Cgroup {
         stats
     }
 
+    /// How often a process was refused another one. Kernels count that where the limit is, or where the process is.
+    pub fn refused_forks(&self) -> u64 {
+        self.find("pids").map_or(0, |dir| keyed(&dir.join("pids.events"), "max"))
+    }
+
+    /// Zeros where the kernel does not say.
+    pub fn details(&self) -> Details {
+        let stat = |of: &str, key: &str| self.find(of).map_or(0, |dir| keyed(&dir.join(format!("{of}.stat")), key));
+        let [rss, cache, limit] = if self.unified {
+            ["anon", "file", "memory.max"]
+        } else {
+            ["total_rss", "total_cache", "memory.limit_in_bytes"]
+        };
+        let limit = self.find("memory").map(|dir| number(&dir.join(limit)));
+        Details {
+            rss_bytes: stat("memory", rss),
+            cache_bytes: stat("memory", cache),
+            // Version 1 says "none" with its largest number.
+            memory_limit_bytes: limit.filter(|bytes| *bytes < 1 << 62).unwrap_or(0),
+            oom_kills: self.oom_kills(),
+            periods: stat("cpu", "nr_periods"),
+            throttled_periods: stat("cpu", "nr_throttled"),
+            throttled_us: if self.unified {
+                stat("cpu", "throttled_usec")
+            } else {
+                stat("cpu", "throttled_time") / 1000
+            },
+        }
+    }
+
+    /// By their size, how many bytes of huge pages the machine has set aside, as far as groups below this one can be held to a limit of them.
+    pub fn huge_pages(&self) -> Vec<(u64, u64)> {
+        let pools = fs::read_dir("/sys/kernel/mm/hugepages").into_iter().flatten().flatten();
+        let pool = |pool: fs::DirEntry| {
+            let kib: u64 = pool.file_name().to_str()?.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse().ok()?;
+            let (page_bytes, count) = (kib << 10, number(&pool.path().join("nr_hugepages")));
+            let limit = self.find("")?.join(format!("hugetlb.{}.max", page_name(page_bytes)));
+            (count > 0 && limit.exists()).then_some((page_bytes, count * page_bytes))
+        };
+        pools.filter_map(pool).collect()
+    }
+
     pub(crate) fn find(&self, controller: &str) -> Option<&PathBuf> {
         self.dirs.iter().find(|(name, _)| self.unified || name == controller).map(|(_, dir)| dir)
     }
@@ -365,6 +426,15 @@ impl CgroupMount {
 /// cgroup v1 shares (2 to 262144) as a v2 weight (1 to 10000); the formula is Kubernetes' (KEP-2254).
 fn weight(shares: u64) -> u64 {
     1 + (shares.clamp(2, 262_144) - 2) * 9999 / 262_142
+}
+
+/// A size of huge pages as the names of files have it.
+fn page_name(bytes: u64) -> String {
+    match bytes {
+        0x4000_0000.. => format!("{}GB", bytes >> 30),
+        0x10_0000.. => format!("{}MB", bytes >> 20),
+        _ => format!("{}KB", bytes >> 10),
+    }
 }
 
 fn write(file: &Path, value: &str) -> Result<()> {

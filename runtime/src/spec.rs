@@ -41,6 +41,8 @@ pub struct PodSpec {
     pub shared: Vec<PathBuf>,
     /// Size of the pod's `/dev/shm`; 0 means 64 MiB.
     pub shm_bytes: u64,
+    /// Pods that name the same class lie in one control group, which weighs what they weigh together; empty for none. A safe file name.
+    pub class: String,
     /// Limits of the whole pod.
     pub resources: Resources,
     /// Its containers run only while a lease lasts ([`Pod::set_lease`](crate::Pod::set_lease)): none starts before there is one, and all are killed when it ends.
@@ -58,6 +60,9 @@ pub struct Tmpfs {
     pub size_bytes: u64,
     /// Permission bits of its root.
     pub mode: u32,
+    /// Of huge pages of this size; 0 for ordinary ones.
+    #[serde(default)]
+    pub page_bytes: u64,
 }
 
 /// One container of a pod.
@@ -81,6 +86,8 @@ pub struct ContainerSpec {
     pub cwd: String,
     /// Volumes, in the order in which they are mounted.
     pub mounts: Vec<Mount>,
+    /// Devices of the host that it may open, beside those that every container has.
+    pub devices: Vec<Device>,
     /// CPU, memory and process limits.
     pub resources: Resources,
     /// Who the process is and what it may do.
@@ -137,6 +144,19 @@ pub struct Mount {
     pub default_devices: bool,
 }
 
+/// A device file of the host inside a container.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Device {
+    /// Path on the host.
+    pub source: PathBuf,
+    /// Absolute path in the container.
+    pub target: String,
+    /// It may be opened for reading.
+    pub read: bool,
+    /// ... for writing.
+    pub write: bool,
+}
+
 /// Limits; 0 means none.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -149,6 +169,10 @@ pub struct Resources {
     pub cpu_period_us: u64,
     /// Hard memory limit in bytes; crossing it ends with an OOM kill.
     pub memory_bytes: u64,
+    /// From so many bytes on it is slowed down and has memory taken back. Control groups of version 2 only.
+    pub memory_high_bytes: u64,
+    /// By their size, how many bytes of huge pages; here 0 is a limit. Only sizes of [`crate::Runtime::huge_pages`].
+    pub huge_pages: Vec<(u64, u64)>,
     /// Number of processes and threads.
     pub pids: u64,
 }
@@ -192,6 +216,8 @@ pub struct Security {
     pub seccomp_unconfined: bool,
     /// This filter in place of the runtime's own.
     pub seccomp_profile: Option<SeccompProfile>,
+    /// An AppArmor profile that the kernel has loaded.
+    pub apparmor_profile: Option<String>,
     /// Leave `/proc` and `/sys` unmasked.
     pub unmasked_proc: bool,
 }
@@ -292,4 +318,23 @@ pub struct Stats {
     pub working_set_bytes: u64,
     /// Processes and threads.
     pub pids: u64,
+}
+
+/// What is asked less often than [`Stats`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Details {
+    /// Memory that no file is behind.
+    pub rss_bytes: u64,
+    /// Page cache.
+    pub cache_bytes: u64,
+    /// 0 for none.
+    pub memory_limit_bytes: u64,
+    /// Processes killed for lack of memory.
+    pub oom_kills: u64,
+    /// Periods of its CPU limit in which it ran.
+    pub periods: u64,
+    /// Those in which it reached the limit.
+    pub throttled_periods: u64,
+    /// How long it waited then.
+    pub throttled_us: u64,
 }

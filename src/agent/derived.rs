@@ -111,7 +111,7 @@ impl Derived {
         let namespaces: BTreeSet<&str> = policies.map(|((namespace, _), ..)| namespace.as_str()).collect();
         let mut touched: Vec<&Arc<Pod>> = namespaces.iter().flat_map(|namespace| after.namespace(namespace)).collect();
         for (_, was, is) in before.differences(after) {
-            let gone = was.filter(|was| is.is_none_or(|is| is.metadata.uid != was.metadata.uid));
+            let gone = was.filter(|was| is.is_none_or(|is| uid(is) != uid(was)));
             gone.into_iter().for_each(|pod| self.policies.set_pod(uid(pod), None));
             touched.extend(is);
         }
@@ -162,7 +162,7 @@ impl Derived {
 }
 
 fn uid(pod: &Pod) -> &str {
-    pod.metadata.uid.as_deref().unwrap_or_default()
+    super::mirror::uid_here(pod)
 }
 
 fn members(part: Option<&Arc<Vec<String>>>) -> BTreeSet<Member> {

@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_api::fencing::FENCES;
 use skiff_api::ingress::PORTS;
+use skiff_api::quantity::{Format, Quantity};
 use skiff_pods::{NodeCapacity, Pressure};
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -24,6 +25,9 @@ pub struct Machine {
     disk_bytes: i64,
     /// What pods can have of it.
     allocatable: NodeCapacity,
+    /// Bytes, by the size of their pages.
+    huge_pages: Vec<(u64, u64)>,
+    max_pods: u32,
     kernel: String,
     os: String,
     boot_id: String,
@@ -45,7 +49,7 @@ fn read(path: &str) -> String {
 
 impl Machine {
     /// `dir`: where the agent keeps its data; what pods write is on the same disk.
-    pub fn read(options: &Options, address: Ipv4Addr, dir: &Path) -> Machine {
+    pub fn read(options: &Options, address: Ipv4Addr, dir: &Path, huge_pages: &[(u64, u64)]) -> Machine {
         let Options { node, labels, ingress, pressure, .. } = options;
         let memory = read("/proc/meminfo");
         let kib =
@@ -61,8 +65,14 @@ impl Machine {
         let cpu_millis = std::thread::available_parallelism().map_or(1, |n| n.get() as i64) * 1000;
         let memory_bytes = kib.unwrap_or(0) * 1024;
         let capacity = NodeCapacity { cpu_millis, memory_bytes, ephemeral_storage_bytes: disk };
+        let mut allocatable = pressure.allocatable(capacity);
+        // Nobody gets them as ordinary memory.
+        let set_aside: u64 = huge_pages.iter().map(|(_, bytes)| bytes).sum();
+        allocatable.memory_bytes = allocatable.memory_bytes.saturating_sub_unsigned(set_aside).max(0);
         Machine {
-            allocatable: pressure.allocatable(capacity),
+            allocatable,
+            huge_pages: huge_pages.to_vec(),
+            max_pods: options.settings.max_pods,
             node: node.to_owned(),
             address,
             labels: labels.clone(),
@@ -123,11 +133,16 @@ impl Machine {
         conditions.extend(more.map(|more| condition(more.kind, more.status, more.reason, &more.message)));
         let amounts = |cpu_millis: i64, memory_bytes: i64, disk_bytes: i64| {
             let cpu = if cpu_millis % 1000 == 0 { (cpu_millis / 1000).to_string() } else { format!("{cpu_millis}m") };
-            json!({
+            let mut all = json!({
                 "cpu": cpu, "memory": format!("{}Ki", memory_bytes / 1024),
-                "ephemeral-storage": format!("{}Ki", disk_bytes / 1024), "pods": "110",
+                "ephemeral-storage": format!("{}Ki", disk_bytes / 1024), "pods": self.max_pods.to_string(),
                 "hugepages-1Gi": "0", "hugepages-2Mi": "0",
-            })
+            });
+            let text = |bytes: u64| Quantity::from_units(bytes as i64, Format::Binary).to_string();
+            for (size, bytes) in &self.huge_pages {
+                all[format!("hugepages-{}", text(*size))] = text(*bytes).into();
+            }
+            all
         };
         let NodeCapacity { cpu_millis, memory_bytes, ephemeral_storage_bytes } = self.allocatable;
         json!({

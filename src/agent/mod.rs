@@ -11,6 +11,7 @@
 //! The pods outlive this process: a restarted agent finds them from the kernel and their records, before any server answers.
 
 mod derived;
+mod devices;
 pub mod enrol;
 mod images;
 mod ingress;
@@ -18,10 +19,15 @@ mod isolation;
 mod kubelet;
 mod link;
 mod machine;
+mod mirror;
 mod names;
 mod outside;
 mod reached;
 mod removed;
+mod requests;
+pub mod settings;
+pub mod shutdown;
+mod statics;
 mod streams;
 mod tables;
 pub mod wire;
@@ -37,8 +43,9 @@ use skiff_proto::fleet::Welcome;
 use skiff_runtime::{Runtime, RuntimeConfig};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 /// The machine's address towards the outside, as its default route has it.
 pub fn default_address() -> anyhow::Result<Ipv4Addr> {
@@ -68,6 +75,7 @@ pub struct Options {
     pub ingress: Ports,
     /// When the node is short of something, and what it does then.
     pub pressure: PressureConfig,
+    pub settings: settings::Settings,
 }
 
 /// What the pods are told of this node and of the cluster.
@@ -84,6 +92,7 @@ fn pods_config(options: &Options, welcome: &Welcome, node_ip: Ipv4Addr, capacity
         cluster_domain: welcome.cluster_domain.clone(),
         capacity,
         pod_pids_max: options.pod_pids_limit,
+        bounds: options.settings.bounds(),
         allowed_unsafe_sysctls: options.allowed_unsafe_sysctls.clone(),
         pressure: options.pressure.clone(),
     }
@@ -107,6 +116,8 @@ fn open_runtime(options: &Options, dir: &Path) -> anyhow::Result<Runtime> {
         cgroup_parent: options.cgroup.clone(),
         insecure_registries: options.registries.hosts.insecure.clone(),
     })?;
+    let can_throttle = runtime.is_unified() || options.settings.bounds().memory_throttling.is_none();
+    anyhow::ensure!(can_throttle, "--memory-throttling-factor needs control groups of version 2; leave it out here");
     runtime.images().trust(options.data_dir.join("registries"));
     options.registries.apply(runtime.images())?;
     runtime.images().leave_some();
@@ -128,41 +139,42 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         None => machine::address_towards(&enrolled.servers[0])?,
     };
     let runtime = open_runtime(&options, &dir)?;
-    let machine = machine::Machine::read(&options, node_ip, &dir);
+    let machine = machine::Machine::read(&options, node_ip, &dir, runtime.huge_pages());
     let token = options.token.as_deref().map(str::parse).transpose()?;
     let link = link::Link::start(dir.clone(), enrolled, machine.clone(), token)?;
     let welcome = link.welcome(&dir).await?;
     let network = wiring::network(&options, &dir, node_ip, &welcome).await?;
-    let (desired_in, desired) = watch::channel(Arc::default());
+    let statics = statics::Statics::start(&link, &options.node, options.settings.pod_manifest_path.clone());
     let (reports_in, reports) = mpsc::channel(1024);
     let deps = PodsDeps {
         runtime: runtime.clone(),
+        classes: Arc::new(requests::Classes(link.clone())),
+        devices: devices::start(&link, &options.settings.device_plugin_dir(&options.data_dir)),
         network: Arc::new(wiring::PodLinks(network.clone())),
         tokens: Arc::new(wiring::Tokens(link.clone())),
         images: Arc::new(images::ClusterImages::new(runtime.images().clone(), link.clone())),
         lease: link.lease(),
     };
     let config = pods_config(&options, &welcome, node_ip, machine.allocatable());
-    let settings = kubelet::settings(&config);
-    let pods = Pods::start(config, deps, desired, reports_in).await?;
+    let settings = kubelet::settings(&config, options.settings.max_pods);
+    let pods = Pods::start(config, deps, statics.level(), reports_in).await?;
     let ranges: Vec<_> =
         [&welcome.cluster_cidr, &welcome.service_cidr].into_iter().filter_map(|text| text.parse().ok()).collect();
     let names = names::start(&welcome).await?;
     let outside = outside::start(options.ingress)?;
     tokio::spawn(outside.clone().tell(link.clone()));
-    tokio::spawn(link.clone().report(reports));
+    tokio::spawn(statics.clone().report(reports));
     answer(&options, (pods.streams().clone(), settings), &link, &outside);
     let (following, node) = (link.clone(), options.node.clone());
-    let desired_in = Arc::new(desired_in);
     let follow = move || {
-        let parts = (network.clone(), names.clone(), outside.clone(), desired_in.clone());
+        let parts = (network.clone(), names.clone(), outside.clone(), statics.clone());
         wiring::follow(following.clone(), parts, node.clone(), ranges.clone())
     };
     tokio::spawn(supervise::forever("wiring", follow));
     link.ready();
     tokio::spawn(images::tell(runtime.images().clone(), link.clone()));
     tracing::info!(node = options.node, %node_ip, pod_cidr = welcome.pod_cidr, "this node runs");
-    machine::wait_for_signal().await;
+    futures_util::future::select(pin!(machine::wait_for_signal()), pin!(shutdown::serve(&pods, &link))).await;
     link.goodbye().await;
     Ok(())
 }

@@ -6,17 +6,17 @@ use super::link::Link;
 use super::names::Names;
 use super::outside::Outside;
 use super::reached;
+use super::statics::Statics;
 use anyhow::Context as _;
 use futures_util::future::BoxFuture;
 use skiff_network::policies::state::Policies;
 use skiff_network::{Config, Network, Overlay, Peer, ServiceState};
-use skiff_pods::{Desired, HostPort, PodIdentity, PodNetwork, TokenRequest, TokenSource};
+use skiff_pods::{HostPort, PodIdentity, PodNetwork, TokenRequest, TokenSource};
 use skiff_proto::fleet as pb;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// A step of the network that failed is tried again after this.
 const RETRY: Duration = Duration::from_millis(500);
@@ -101,7 +101,7 @@ impl TokenSource for Tokens {
 /// Follows the tables: every new level goes to the pods at once, to routes, rules, names and Ingresses, and then counts as applied.
 pub async fn follow(
     link: Link,
-    (network, names, outside, pods): (Network, Names, Outside, Arc<watch::Sender<Arc<Desired>>>),
+    (network, names, outside, pods): (Network, Names, Outside, Arc<Statics>),
     node: String,
     ranges: Vec<skiff_network::Cidr>,
 ) {
@@ -119,11 +119,7 @@ pub async fn follow(
             {
                 tracing::warn!("{e:#}");
             }
-            pods.send_if_modified(|before| {
-                let concerns = now.desired.concerns_pods(before);
-                *before = Arc::new(now.desired.clone());
-                concerns
-            });
+            pods.hear(&now.desired);
             names.publish(&derived.zone);
             outside.publish(&derived.ingress);
             if isolated.is_err() || in_force.reach(&network, &derived).await.is_err() {

@@ -2,13 +2,22 @@
 
 use anyhow::ensure;
 use jiff::SignedDuration;
-use skiff_pods::{ImageGc, PressureConfig, Reserved, Thresholds};
+use skiff_pods::{GracePeriods, ImageGc, PressureConfig, Reserved, Soft, Thresholds};
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct PressureArgs {
     /// What must be left of memory, disks and process ids, or pods are evicted: SIGNAL<AMOUNT or SIGNAL<SHARE%. What is not named does not matter; empty for none
     #[arg(long, value_name = "THRESHOLDS", default_value_t)]
     eviction_hard: Thresholds,
+    /// The same, but pods are evicted only when it has lasted
+    #[arg(long, value_name = "THRESHOLDS", default_value = "")]
+    eviction_soft: Thresholds,
+    /// How long, for each of these: memory.available=90s
+    #[arg(long, value_name = "PERIODS", default_value_t)]
+    eviction_soft_grace_period: GracePeriods,
+    /// How much of its grace period a pod has then
+    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+    eviction_max_pod_grace_period: u64,
     /// What of the machine pods cannot have: cpu=500m,memory=1Gi,ephemeral-storage=10Gi
     #[arg(long, value_name = "AMOUNTS", default_value_t)]
     system_reserved: Reserved,
@@ -31,8 +40,19 @@ impl PressureArgs {
         let transition_period = period.try_into();
         let transition_period = transition_period
             .map_err(|_| anyhow::anyhow!("--eviction-pressure-transition-period {period:#} must not be negative"))?;
+        let eviction_soft = Soft {
+            thresholds: self.eviction_soft,
+            periods: self.eviction_soft_grace_period,
+            pod_grace_seconds: self.eviction_max_pod_grace_period,
+        };
+        if let Some(signal) = eviction_soft.without_period() {
+            anyhow::bail!(
+                "--eviction-soft names {signal}: say for how long, as in --eviction-soft-grace-period {signal}=90s"
+            );
+        }
         Ok(PressureConfig {
             eviction_hard: self.eviction_hard,
+            eviction_soft,
             reserved: self.system_reserved,
             transition_period,
             image_gc: ImageGc { high_percent: high, low_percent: low },
@@ -41,10 +61,13 @@ impl PressureArgs {
 }
 
 /// The options that give an agent this configuration.
-pub fn arguments(config: &PressureConfig) -> [String; 5] {
+pub fn arguments(config: &PressureConfig) -> [String; 8] {
     let ImageGc { high_percent, low_percent } = config.image_gc;
     [
         format!("--eviction-hard={}", config.eviction_hard),
+        format!("--eviction-soft={}", config.eviction_soft.thresholds),
+        format!("--eviction-soft-grace-period={}", config.eviction_soft.periods),
+        format!("--eviction-max-pod-grace-period={}", config.eviction_soft.pod_grace_seconds),
         format!("--system-reserved={}", config.reserved),
         format!("--eviction-pressure-transition-period={}ms", config.transition_period.as_millis()),
         format!("--image-gc-high-threshold={high_percent}"),
@@ -78,6 +101,8 @@ mod tests {
         };
         check("--eviction-hard=memory.free<1Gi", "\"memory.free\" is no signal; there are memory.available");
         check("--eviction-hard=memory.available<much", "\"much\" is no threshold for memory.available");
+        check("--eviction-soft=memory.available<1Gi", "say for how long");
+        check("--eviction-soft-grace-period=memory.available=-1s", "is not SIGNAL=DURATION");
         check("--image-gc-high-threshold=101", "101 is not in 0..=100");
         check("--image-gc-high-threshold=80", "--image-gc-low-threshold 80 must be less than");
         check("--eviction-pressure-transition-period=-5m", "must not be negative");

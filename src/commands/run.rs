@@ -84,6 +84,8 @@ pub struct ServerArgs {
     ingress: IngressArgs,
     #[command(flatten)]
     pressure: PressureArgs,
+    #[command(flatten)]
+    settings: agent::settings::Settings,
 }
 
 /// Where a machine serves Ingresses, while there are any.
@@ -140,6 +142,8 @@ pub struct AgentArgs {
     ingress: IngressArgs,
     #[command(flatten)]
     pressure: PressureArgs,
+    #[command(flatten)]
+    settings: agent::settings::Settings,
 }
 
 fn host_name() -> anyhow::Result<String> {
@@ -183,6 +187,7 @@ impl ServerArgs {
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls,
             ingress: self.ingress.ports(),
             pressure: self.pressure.config()?,
+            settings: self.settings,
         })
     }
 }
@@ -207,6 +212,7 @@ impl AgentArgs {
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls,
             ingress: self.ingress.ports(),
             pressure: self.pressure.config()?,
+            settings: self.settings,
         })
     }
 }

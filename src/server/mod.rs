@@ -114,6 +114,8 @@ pub struct Options {
     pub ingress: skiff_ingress::Ports,
     /// When this machine's node is short of something, and what it does then.
     pub pressure: skiff_pods::PressureConfig,
+    /// What else this machine's node is told.
+    pub settings: crate::agent::settings::Settings,
 }
 
 impl Options {

@@ -70,7 +70,7 @@ fn arguments(options: &Options) -> Vec<std::ffi::OsString> {
     let https = format!("--ingress-https-port={}", options.ingress.https.unwrap_or(0));
     let pressure = pressure::arguments(&options.pressure);
     let own = [pids, http, https].into_iter().chain(registries).chain(sysctls).chain(pressure);
-    arguments.extend(own.map(Into::into));
+    arguments.extend(own.chain(options.settings.arguments()).map(Into::into));
     arguments
 }
 

@@ -13,6 +13,15 @@ pub fn node_status(reported: &Value, before: &Value) -> Value {
     for (field, value) in reported.as_object().into_iter().flatten() {
         merged[field] = value.clone();
     }
+    // Resources that an administrator has written into its capacity, and that no plugin tells of.
+    let extended = before["capacity"].as_object().into_iter().flatten().filter(|(name, _)| name.contains('/'));
+    for (name, amount) in extended {
+        for list in ["capacity", "allocatable"] {
+            if let Some(amounts) = merged.get_mut(list).and_then(Value::as_object_mut) {
+                amounts.entry(name).or_insert_with(|| amount.clone());
+            }
+        }
+    }
     keep_transition_times(&before["conditions"], &mut merged["conditions"]);
     merged
 }

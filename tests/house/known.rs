@@ -28,6 +28,7 @@ pub const ELSEWHERE: &[(&str, &[&str])] = &[
     ("src/client.rs", &["current-context", "cluster", "as-groups", "as-user-extra"]),
     ("src/server/join.rs", &["expiration"]),
     ("runtime/src/image/distribution.rs", &["errors"]),
+    ("src/commands/bench/containers.rs", &[]),
     ("src/agent/streams.rs", &["Width", "Height"]),
     // What a kubelet tells of its node's use.
     ("src/agent/kubelet/summary.rs", &[]),

@@ -26,6 +26,7 @@ mod long_day;
 mod machine;
 mod manifests;
 mod newcomer;
+mod node;
 mod nodes;
 mod operator;
 mod outside;
@@ -97,6 +98,7 @@ fn main() {
         alone("two_clusters_live_side_by_side_and_one_survives_the_machine", machine::side_by_side_and_restart),
         alone("certificates_are_renewed_while_everything_runs", certificates::renewal),
         alone("a_node_that_runs_short_ends_who_took_most", pressure::nodes).with_ignored_flag(!(busybox && kubectl)),
+        alone("a_node_with_pods_and_devices_of_its_own_survives", node::all).with_ignored_flag(!busybox),
         alone("a_cluster_that_sealed_nothing_is_sealed_later", sealing::sealed_later),
         hurt("secrets_lie_sealed_and_their_keys_are_exchanged", sealing::rotation),
         alone("the_authority_is_exchanged_while_everything_runs", authority::rotation),

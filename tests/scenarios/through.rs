@@ -25,6 +25,8 @@ pub fn pods_services_and_nodes(local: &Local) -> anyhow::Result<()> {
         ("configz", "KubeletConfiguration"),
         ("metrics", "kubelet_running_pods "),
         ("metrics/resource", "container_cpu_usage_seconds_total{container=\"c\",namespace=\"default\",pod=\"pages\"} "),
+        ("metrics/cadvisor", "container_memory_rss{container=\"c\",image=\"scenarios.local/busybox:1\""),
+        ("metrics/cadvisor", "receive_bytes_total{interface=\"eth0\",namespace=\"default\",pod=\"pages\"} "),
         ("stats/summary", "\"podRef\":{\"name\":\"pages\",\"namespace\":\"default\""),
     ] {
         kubectl.says(&format!("get --raw /api/v1/nodes/{node}/proxy/{path}"), &[part])?;

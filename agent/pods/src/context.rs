@@ -13,13 +13,14 @@ use crate::life::allocation::Ledger;
 use crate::life::lease::{Lease, Leave};
 use crate::pressure::conditions::Strain;
 use crate::pressure::config::PressureConfig;
+use crate::spec::bounds::Bounds;
 use crate::spec::ephemeral;
 use crate::spec::fields::Situation;
 use crate::spec::resources::NodeCapacity;
 use crate::spec::translate::identity;
 use crate::storage::files::Resolver;
 use crate::storage::volumes::Places;
-use crate::traits::{ImageSource, PodIdentity, PodNetwork, TokenSource};
+use crate::traits::{ImageSource, PodIdentity, PodNetwork, RuntimeClasses, TokenSource};
 
 /// Where things are and what the node is.
 #[derive(Debug, Clone)]
@@ -46,6 +47,8 @@ pub struct PodsConfig {
     pub capacity: NodeCapacity,
     /// Most processes and threads in a pod; 0 for no limit.
     pub pod_pids_max: u64,
+    /// What every container is held to.
+    pub bounds: Bounds,
     /// Sysctls beyond the safe ones that pods may set: names, or prefixes that end in `*`.
     pub allowed_unsafe_sysctls: Vec<String>,
     /// When the node is short of something, and what it does then.
@@ -57,6 +60,10 @@ pub struct PodsConfig {
 pub struct PodsDeps {
     /// Containers.
     pub runtime: Runtime,
+    /// What pods mean by their `runtimeClassName`.
+    pub classes: Arc<dyn RuntimeClasses>,
+    /// What device plugins offer.
+    pub devices: skiff_devices::Devices,
     /// Addresses.
     pub network: Arc<dyn PodNetwork>,
     /// Service account tokens.

@@ -72,7 +72,7 @@ pub enum Report {
 }
 
 /// An event about a pod (without a name: about the node), with the reasons that people know from the kubelet.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PodEvent {
     /// Namespace.
     pub namespace: String,

@@ -11,7 +11,7 @@
 //!
 //! What decides is plain functions of values: [`plan`](life::plan::plan), [`status`](life::status::status), and everything that turns a pod's
 //! object into what the runtime takes. What acts is the [`actor`] and the small tasks that it starts. The network, tokens
-//! and images come in through three traits. The agent may end and come back: a small record a pod and the runtime's own
+//! and images come in through traits. The agent may end and come back: a small record a pod and the runtime's own
 //! state tell the next one where things stand.
 //!
 //! Deliberately absent: the API, its streams, and any knowledge of other nodes.
@@ -21,6 +21,7 @@ mod caught;
 mod context;
 mod desired;
 mod events;
+mod leftovers;
 mod life;
 mod manager;
 mod objects;
@@ -41,7 +42,10 @@ pub use pressure::conditions::{NodeCondition, Pressure};
 pub use pressure::config::{ImageGc, PressureConfig};
 pub use pressure::reserved::Reserved;
 pub use pressure::signals::Memory;
+pub use pressure::soft::{GracePeriods, Soft};
 pub use pressure::thresholds::Thresholds;
+pub use spec::bounds::Bounds;
+pub use spec::critical::is_static;
 pub use spec::fields::Situation;
 pub use spec::resources::{NodeCapacity, qos_class};
 pub use steps::images::RegistryImages;
@@ -51,5 +55,6 @@ pub use streams::relay::{ExecStream, Output};
 pub use streams::visible::{Directory, VisibleContainer, VisiblePod};
 pub use streams::{ExecRequest, LogRequest, StreamError};
 pub use traits::{
-    EnsuredImage, HostPort, ImageError, ImageSource, PodIdentity, PodNetwork, PullPolicy, TokenRequest, TokenSource,
+    EnsuredImage, HostPort, ImageError, ImageSource, PodIdentity, PodNetwork, PullPolicy, RuntimeClasses, TokenRequest,
+    TokenSource,
 };

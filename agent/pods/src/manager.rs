@@ -17,17 +17,20 @@ use crate::actor::{Actor, Input};
 use crate::caught::caught;
 use crate::context::{Context, PodsConfig, PodsDeps};
 use crate::desired::{Desired, Report};
+use crate::leftovers;
 use crate::life::allocation::Ledger;
 use crate::life::record::Record;
 use crate::objects::Key;
 use crate::pressure::conditions::Strain;
-use crate::pressure::watcher;
+use crate::pressure::{excess, shutdown, watcher};
+use crate::spec::critical::is_static;
 use crate::spec::translate::{PodPaths, identity};
 use crate::storage::reclaim;
 use crate::streams::visible::Directory;
 
 /// The pods of this node. Dropping it leaves them running.
 pub struct Pods {
+    ctx: Arc<Context>,
     directory: Directory,
     /// They end with this.
     _tasks: JoinSet<()>,
@@ -53,7 +56,7 @@ impl Pods {
         });
         let directory = Directory::default();
         let mut manager = Manager {
-            ctx,
+            ctx: ctx.clone(),
             directory: directory.clone(),
             pods: BTreeMap::new(),
             over: BTreeSet::new(),
@@ -64,8 +67,14 @@ impl Pods {
         let mut tasks = JoinSet::new();
         tasks.spawn(reclaim::run(manager.ctx.clone(), directory.clone()));
         tasks.spawn(watcher::run(manager.ctx.clone(), directory.clone()));
+        tasks.spawn(excess::run(ctx.clone(), directory.clone()));
         tasks.spawn(manager.run());
-        Ok(Pods { directory, _tasks: tasks })
+        Ok(Pods { ctx, directory, _tasks: tasks })
+    }
+
+    /// Ends all pods because the machine goes down, with so much time for the ordinary and then for the critical ones. Gives how many have not ended.
+    pub async fn shut_down(&self, periods: [Duration; 2]) -> usize {
+        shutdown::run(&self.ctx, &self.directory, periods).await
     }
 
     /// Logs, exec, attach and port forwarding.
@@ -179,9 +188,11 @@ impl Manager {
     async fn settle(&mut self, uid: String, ended: Ended) {
         match ended {
             Ended::Over => {
-                self.pods.remove(&uid);
                 self.setbacks.remove(&uid);
-                self.over.insert(uid);
+                // A file that comes back is the same pod again.
+                if !self.pods.remove(&uid).is_some_and(|known| is_static(&known.input.borrow().pod)) {
+                    self.over.insert(uid);
+                }
             }
             Ended::Panicked(said) => {
                 let count = self.setbacks.entry(uid.clone()).or_default();
@@ -214,9 +225,13 @@ impl Manager {
 
     async fn run(mut self) {
         let mut desired = self.ctx.desired.clone();
+        let mut has_swept = false;
         loop {
             let level = desired.borrow_and_update().clone();
             self.take(&level);
+            if level.synced && !std::mem::replace(&mut has_swept, true) {
+                self.sweep();
+            }
             tokio::select! {
                 changed = desired.changed() => if changed.is_err() { return },
                 Some(done) = self.tasks.join_next() => match done {
@@ -227,12 +242,29 @@ impl Manager {
         }
     }
 
+    /// Removes what belongs to no pod, now that all are known.
+    fn sweep(&self) {
+        self.ctx.deps.devices.take_back(|uid| !self.pods.contains_key(uid));
+        let left = leftovers::find(&self.ctx.config, |uid| self.pods.contains_key(uid));
+        tokio::task::spawn_blocking(move || leftovers::remove(&left));
+    }
+
+    /// A static pod whose file has changed begins when the one before it is gone: they want the same ports and files.
+    fn waits_for_namesake(&self, pod: &Pod, uid: &str) -> bool {
+        let is_namesake = |other: &Pod| {
+            (&other.metadata.namespace, &other.metadata.name) == (&pod.metadata.namespace, &pod.metadata.name)
+        };
+        is_static(pod)
+            && !self.pods.contains_key(uid)
+            && self.pods.values().any(|known| is_namesake(&known.input.borrow().pod))
+    }
+
     fn take(&mut self, level: &Desired) {
         let mut wanted = BTreeSet::new();
         for pod in level.pods.values() {
             let uid = identity(pod).uid;
             wanted.insert(uid.clone());
-            if self.over.contains(&uid) {
+            if self.over.contains(&uid) || self.waits_for_namesake(pod, &uid) {
                 continue;
             }
             let known = self.pods.get_mut(&uid);
@@ -263,12 +295,12 @@ impl Manager {
                 }
             }
         }
-        if !level.synced {
-            return;
-        }
-        self.over.retain(|uid| wanted.contains(uid));
+        self.over.retain(|uid| !level.synced || wanted.contains(uid));
         for (_, known) in self.pods.iter().filter(|(uid, _)| !wanted.contains(*uid)) {
-            known.input.send_if_modified(|input| !std::mem::replace(&mut input.removed, true));
+            // Which static pods there are is known without any server.
+            known.input.send_if_modified(|input| {
+                (level.synced || is_static(&input.pod)) && !std::mem::replace(&mut input.removed, true)
+            });
         }
     }
 }

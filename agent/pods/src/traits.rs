@@ -65,6 +65,12 @@ pub trait TokenSource: Send + Sync + 'static {
     fn service_account_token(&self, request: TokenRequest) -> BoxFuture<'static, Result<String, String>>;
 }
 
+/// Asks the API for RuntimeClasses.
+pub trait RuntimeClasses: Send + Sync + 'static {
+    /// The handler of the class of this name.
+    fn handler(&self, class: String) -> BoxFuture<'static, Result<String, String>>;
+}
+
 /// When to look for a newer image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PullPolicy {

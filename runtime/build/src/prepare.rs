@@ -133,7 +133,7 @@ impl Prepared {
                 Ok(())
             }
             Mount::Tmpfs { target, size_bytes } => {
-                self.tmpfs.push(Tmpfs { path: own.clone(), size_bytes: *size_bytes, mode: 0o1777 });
+                self.tmpfs.push(Tmpfs { path: own.clone(), size_bytes: *size_bytes, mode: 0o1777, page_bytes: 0 });
                 self.bind(own, target, false, Make::Dir);
                 Ok(())
             }
@@ -146,7 +146,7 @@ impl Prepared {
                     self.env.push((env.clone(), String::from_utf8_lossy(content).into_owned()));
                 }
                 if let Some(target) = target {
-                    self.tmpfs.push(Tmpfs { path: own.clone(), size_bytes: 0, mode: 0o700 });
+                    self.tmpfs.push(Tmpfs { path: own.clone(), size_bytes: 0, mode: 0o700, page_bytes: 0 });
                     let path = own.join("secret");
                     self.secrets.push(Secret {
                         path: path.clone(),

@@ -1,5 +1,6 @@
 //! The agent's side: a handle on the runtime, one on each pod, and the streams of programs in it.
 
+mod classes;
 mod connection;
 mod pod;
 mod runtime;

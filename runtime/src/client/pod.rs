@@ -18,7 +18,7 @@ use crate::error::{Context, Error, Result, check_name, on};
 use crate::helper::{HelperConfig, HelperRecord, RECORD_FILE};
 use crate::image::Pin;
 use crate::private;
-use crate::spec::{ContainerSpec, ContainerState, ExecSpec, Phase, PodSpec, PodState, Resources, Stats};
+use crate::spec::{ContainerSpec, ContainerState, Details, ExecSpec, Phase, PodSpec, PodState, Resources, Stats};
 use crate::wire::{Reply, Request, StartRequest};
 
 /// A pod on this host. Cheap to clone; dropping it leaves the pod running.
@@ -149,6 +149,11 @@ impl Pod {
         check_name("container id", &spec.id)?;
         if spec.security.seccomp_profile.is_some() && !self.shared.config.knows_profiles {
             let why = "an earlier version made this pod, which knew no seccomp profiles; delete it and make it anew";
+            return Err(Error::Helper(why.into()));
+        }
+        if (spec.security.apparmor_profile.is_some() || !spec.devices.is_empty()) && !self.knows_apparmor() {
+            let why =
+                "an earlier version made this pod, which knew neither AppArmor nor devices; delete it and make it anew";
             return Err(Error::Helper(why.into()));
         }
         let request = self.prepare(spec)?;
@@ -298,7 +303,29 @@ impl Pod {
 
     /// The same for the whole pod.
     pub fn resize(&self, resources: &Resources) -> Result<()> {
+        self.weigh(resources.cpu_shares)?;
         self.shared.config.cgroup.resize(resources)
+    }
+
+    /// Tells its class what it weighs. Who has found it again must: the record knows of no resize.
+    pub fn weigh(&self, cpu_shares: u64) -> Result<()> {
+        let runtime = &self.shared.runtime;
+        runtime.classes.weigh(&runtime.cgroup, self.spec(), cpu_shares).map(drop)
+    }
+
+    /// False where its helper is of a version that gives containers no AppArmor profile.
+    pub fn knows_apparmor(&self) -> bool {
+        self.shared.config.knows_apparmor
+    }
+
+    /// Grows when a container, or another of its pod, is refused a process.
+    pub fn refused_forks(&self, id: &str) -> u64 {
+        self.container_cgroup(id).refused_forks().max(self.shared.config.cgroup.refused_forks())
+    }
+
+    /// More of one container than [`Pod::container_stats`] tells.
+    pub fn container_details(&self, id: &str) -> Details {
+        self.container_cgroup(id).details()
     }
 
     /// CPU and memory of one container.
@@ -341,6 +368,8 @@ impl Pod {
     pub async fn delete(&self) -> Result<()> {
         let _turn = self.shared.runtime.turns.take().await;
         self.stop().await?;
+        // A weight that stays too high is no reason to keep a pod.
+        let _ = self.weigh(0);
         self.shared.pins.lock().unwrap_or_else(PoisonError::into_inner).clear();
         let shared = self.shared.clone();
         blocking(move || {

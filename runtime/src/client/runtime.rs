@@ -12,6 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use super::classes::Classes;
 use super::pod::Pod;
 use super::shared::{Inner, RuntimeConfig, SPEC_FILE, kill_pod, read_json};
 use super::turns::Turns;
@@ -65,7 +66,18 @@ impl Runtime {
         private::write(&record, &text).context(on("write", &record))?;
         cgroup.child("helpers").make()?;
         let images = ImageStore::open(&config.image_dir, &config.insecure_registries)?;
-        Ok(Runtime { inner: Arc::new(Inner { config, images, cgroup, turns: Turns::default() }) })
+        let (turns, classes, huge_pages) = (Turns::default(), Classes::default(), cgroup.huge_pages());
+        Ok(Runtime { inner: Arc::new(Inner { config, images, cgroup, turns, classes, huge_pages }) })
+    }
+
+    /// By their size, how many bytes of huge pages there are to give, as it was when this was opened. None without control groups of version 2.
+    pub fn huge_pages(&self) -> &[(u64, u64)] {
+        &self.inner.huge_pages
+    }
+
+    /// Whether its control groups are of version 2.
+    pub fn is_unified(&self) -> bool {
+        self.inner.cgroup.unified
     }
 
     /// The images on this host.
@@ -81,6 +93,9 @@ impl Runtime {
     /// Makes a pod: its helper, namespaces and control group. A failure leaves nothing behind.
     pub async fn create_pod(&self, spec: PodSpec) -> Result<Pod> {
         check_name("pod id", &spec.id)?;
+        if !spec.class.is_empty() {
+            check_name("class", &spec.class)?;
+        }
         let runtime = self.clone();
         let _turn = self.inner.turns.take().await;
         let made = tokio::task::spawn_blocking(move || runtime.create_pod_blocking(spec)).await;
@@ -101,11 +116,19 @@ impl Runtime {
             }
             result => result.context(on("make", &dir))?,
         }
-        let cgroup = self.inner.cgroup.child(&format!("pod-{}", spec.id));
-        let config =
-            HelperConfig { spec, cgroup, helper_cgroup: self.inner.cgroup.child("helpers"), knows_profiles: true };
+        let weigh = |spec: &PodSpec, shares| self.inner.classes.weigh(&self.inner.cgroup, spec, shares);
+        let class = weigh(&spec, spec.resources.cpu_shares).inspect_err(|_| drop(fs::remove_dir(&dir)))?;
+        let cgroup = class.child(&format!("pod-{}", spec.id));
+        let config = HelperConfig {
+            spec,
+            cgroup,
+            helper_cgroup: self.inner.cgroup.child("helpers"),
+            knows_profiles: true,
+            knows_apparmor: true,
+        };
         let made = self.launch(&dir, &config);
         if made.is_err() {
+            let _ = weigh(&config.spec, 0);
             let _ = config.cgroup.destroy();
             let _ = fs::remove_dir_all(&dir);
         }
@@ -113,14 +136,13 @@ impl Runtime {
     }
 
     fn launch(&self, dir: &Path, config: &HelperConfig) -> Result<Child> {
-        config.cgroup.make()?;
-        config.cgroup.limit(&config.spec.resources)?;
-        if config.cgroup.unified {
-            config.cgroup.hand_down()?;
-        }
+        // The record first: whoever follows an owner that was killed removes what it names.
         let file = dir.join(CONFIG_FILE);
         let text = serde_json::to_vec(config).map_err(io::Error::from).context(on("write", &file))?;
         private::write(&file, &text).context(on("write", &file))?;
+        config.cgroup.make()?;
+        config.cgroup.limit(&config.spec.resources)?;
+        config.cgroup.hand_down()?;
         let log_path = dir.join("helper.log");
         let log = fs::OpenOptions::new().create(true).append(true).open(&log_path).context(on("open", &log_path))?;
         let log_too = log.try_clone().context(on("open", &log_path))?;

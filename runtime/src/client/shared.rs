@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::classes::Classes;
 use super::turns::Turns;
 use crate::cgroup::Cgroup;
 use crate::helper::{HelperConfig, HelperRecord, RECORD_FILE};
@@ -29,6 +30,8 @@ pub(super) struct Inner {
     pub images: ImageStore,
     pub cgroup: Cgroup,
     pub turns: Turns,
+    pub classes: Classes,
+    pub huge_pages: Vec<(u64, u64)>,
 }
 
 /// Ends a pod without its helper's help.

@@ -1,4 +1,4 @@
-//! Which devices a container may open, whatever nodes it makes or its image brings: those that it finds in `/dev` anyway.
+//! Which devices a container may open, whatever nodes it makes or its image brings: those that it finds in `/dev` anyway, and those that it was given.
 //!
 //! Installers of systems and programs that lock themselves into a directory make a `null` of their own. Version 1 of control groups takes a list
 //! (Kernel documentation, "Device Whitelist Controller"), version 2 a program (cgroup-v2, "Device controller").
@@ -6,30 +6,60 @@
 use std::fs;
 use std::io::{self, Write};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
 use crate::cgroup::Cgroup;
+use crate::spec::Device;
 use crate::sys;
 
 /// Major and minor of null, zero, full, random, urandom, tty, ptmx, and of all pseudo-terminals, which open through their own file system only.
 const OPEN: [(i32, Option<i32>); 8] =
     [(1, Some(3)), (1, Some(5)), (1, Some(7)), (1, Some(8)), (1, Some(9)), (5, Some(0)), (5, Some(2)), (136, None)];
 
+/// What may be opened, and how.
+struct Rule {
+    is_block: bool,
+    major: i32,
+    minor: Option<i32>,
+    read: bool,
+    write: bool,
+}
+
+impl Rule {
+    fn of(device: &Device) -> io::Result<Rule> {
+        let is_device = |file: &fs::Metadata| file.file_type().is_block_device() || file.file_type().is_char_device();
+        let file = fs::metadata(&device.source).ok().filter(is_device);
+        let file = file.ok_or_else(|| io::Error::other(format!("{} is no device", device.source.display())))?;
+        let (major, minor) = (libc::major(file.rdev()) as i32, Some(libc::minor(file.rdev()) as i32));
+        Ok(Rule { is_block: file.file_type().is_block_device(), major, minor, read: device.read, write: device.write })
+    }
+
+    /// As version 1 takes it.
+    fn line(&self) -> String {
+        let kind = if self.is_block { 'b' } else { 'c' };
+        let minor = self.minor.map_or("*".into(), |minor| minor.to_string());
+        let (read, write) = (if self.read { "r" } else { "" }, if self.write { "w" } else { "" });
+        format!("{kind} {}:{minor} {read}{write}m", self.major)
+    }
+}
+
 /// Puts the filter in force for a group without children. False on a host that has none or does not let us: device files must be inert there.
-pub fn confine(cgroup: &Cgroup) -> io::Result<bool> {
+pub fn confine(cgroup: &Cgroup, given: &[Device]) -> io::Result<bool> {
+    let open = OPEN.map(|(major, minor)| Ok(Rule { is_block: false, major, minor, read: true, write: true }));
+    let rules = open.into_iter().chain(given.iter().map(Rule::of)).collect::<io::Result<Vec<_>>>()?;
     let Some(dir) = cgroup.find("devices") else { return Ok(false) };
-    let Err(error) = (if cgroup.unified { attach(dir) } else { list(dir) }) else { return Ok(true) };
+    let Err(error) = (if cgroup.unified { attach(dir, &rules) } else { list(dir, &rules) }) else { return Ok(true) };
     match error.raw_os_error() {
         Some(libc::EPERM | libc::EACCES | libc::ENOSYS | libc::EINVAL) => Ok(false),
         _ => Err(error),
     }
 }
 
-fn list(dir: &Path) -> io::Result<()> {
+fn list(dir: &Path, rules: &[Rule]) -> io::Result<()> {
     let mut allow = fs::OpenOptions::new().write(true).open(dir.join("devices.allow"))?;
     fs::write(dir.join("devices.deny"), "a")?;
-    let open =
-        OPEN.map(|(major, minor)| format!("c {major}:{} rwm", minor.map_or("*".into(), |minor| minor.to_string())));
+    let open: Vec<String> = rules.iter().map(Rule::line).collect();
     for rule in open.iter().map(String::as_str).chain(["c *:* m", "b *:* m"]) {
         match allow.write_all(rule.as_bytes()) {
             // A group above does not have it to give.
@@ -45,22 +75,31 @@ fn list(dir: &Path) -> io::Result<()> {
 struct Instruction(u8, u8, i16, i32);
 
 /// It is given three words (access and kind, major, minor), and answers 1 for yes.
-fn program() -> Vec<Instruction> {
+fn program(rules: &[Rule]) -> Vec<Instruction> {
     const MKNOD: i32 = 1;
+    const READ: i32 = 2;
+    const WRITE: i32 = 4;
+    const BLOCK: i32 = 1;
     const CHARACTER: i32 = 2;
     let (access, kind, major, minor) = (2, 3, 4, 5);
     let load = |register: u8, word: i16| Instruction(0x61, 1 << 4 | register, 4 * word, 0);
     let shift_right = |register, bits| Instruction(0x77, register, 0, bits);
     let and = |register, mask| Instruction(0x57, register, 0, mask);
     let skip_unless = |register, value, count| Instruction(0x55, register, count, value);
+    let skip_if_any = |register, mask, count| Instruction(0x45, register, count, mask);
     let answer = |value| [Instruction(0xb7, 0, 0, value), Instruction(0x95, 0, 0, 0)];
     let mut all = vec![load(access, 0), load(kind, 0), load(major, 1), load(minor, 2)];
     all.extend([shift_right(access, 16), and(access, !MKNOD), and(kind, 0xffff), skip_unless(access, 0, 2)]);
     all.extend(answer(1));
-    for (its_major, its_minor) in OPEN {
-        let rest = 2 + i16::from(its_minor.is_some());
-        all.extend([skip_unless(kind, CHARACTER, rest + 1), skip_unless(major, its_major, rest)]);
-        all.extend(its_minor.map(|its_minor| skip_unless(minor, its_minor, 2)));
+    for rule in rules {
+        let rest = 2 + i16::from(rule.minor.is_some());
+        let refused = if rule.read { 0 } else { READ } | if rule.write { 0 } else { WRITE };
+        all.extend((refused != 0).then(|| skip_if_any(access, refused, rest + 2)));
+        all.extend([
+            skip_unless(kind, if rule.is_block { BLOCK } else { CHARACTER }, rest + 1),
+            skip_unless(major, rule.major, rest),
+        ]);
+        all.extend(rule.minor.map(|its_minor| skip_unless(minor, its_minor, 2)));
         all.extend(answer(1));
     }
     all.extend(answer(0));
@@ -68,7 +107,7 @@ fn program() -> Vec<Instruction> {
 }
 
 /// The program stays as long as the group, and those of groups above go on counting (bpf(2)).
-fn attach(dir: &Path) -> io::Result<()> {
+fn attach(dir: &Path, rules: &[Rule]) -> io::Result<()> {
     const PROG_LOAD: libc::c_int = 5;
     const PROG_ATTACH: libc::c_int = 8;
     const PROG_TYPE_CGROUP_DEVICE: u32 = 15;
@@ -81,7 +120,7 @@ fn attach(dir: &Path) -> io::Result<()> {
         instructions: u64,
         license: u64,
     }
-    let (program, group) = (program(), fs::File::open(dir)?);
+    let (program, group) = (program(rules), fs::File::open(dir)?);
     let (instructions, license) = (program.as_ptr() as u64, c"Apache-2.0".as_ptr() as u64);
     let load = Load { kind: PROG_TYPE_CGROUP_DEVICE, count: program.len() as u32, instructions, license };
     // SAFETY: `load` and what it points to outlive the call, and the size is its own.

@@ -46,13 +46,14 @@ pub fn container(
     nix::unistd::setsid().map_err(|error| format!("start a session: {error}"))?;
     let outer = if sandbox.users.is_some() { &without_the_host(request)? } else { request };
     let any_device = outer.spec.security.privileged || outer.spec.mounts.iter().any(|mount| mount.devices);
-    let filtered =
-        !any_device && devices::confine(&request.cgroup).map_err(|error| format!("limit its devices: {error}"))?;
+    let filtered = !any_device
+        && devices::confine(&request.cgroup, &spec.devices).map_err(|error| format!("limit its devices: {error}"))?;
     request.cgroup.enter().map_err(|error| error.to_string())?;
     unshare(CloneFlags::CLONE_NEWCGROUP).map_err(|error| format!("make a control group namespace: {error}"))?;
     // Lowering it below the host's own takes a capability that a nested host may lack; that only changes who is killed first.
     let _ = fs::write("/proc/self/oom_score_adj", spec.oom_score_adj.to_string());
     spec.rlimits.iter().try_for_each(set_rlimit)?;
+    apparmor(&spec.security)?;
     // The filter does not bind who looks in through `/proc`: without the right to make device files, those of an image stay inert.
     let makes_devices = identity::capabilities(&spec.security)?.contains(&caps::Capability::CAP_MKNOD);
     mounts::enter_root(outer, pod, pod_dir, sandbox, filtered && makes_devices && sandbox.users.is_none())?;
@@ -226,6 +227,13 @@ fn terminal(user: &identity::User, window: Option<(u16, u16)>, channel: &OwnedFd
         .map_err(|error| format!("hand over the terminal: {error}"))
 }
 
+/// Names the profile that holds from `exec` on. While `/proc` is still the host's: a container may have put anything in its place.
+fn apparmor(security: &Security) -> Result<(), String> {
+    let Some(name) = &security.apparmor_profile else { return Ok(()) };
+    fs::write("/proc/thread-self/attr/apparmor/exec", format!("exec {name}"))
+        .map_err(|error| format!("take the AppArmor profile {name:?}: {error}"))
+}
+
 fn set_rlimit(limit: &Rlimit) -> Result<(), String> {
     use nix::sys::resource::{Resource, setrlimit};
     let resource = match limit.name.as_str() {
@@ -301,6 +309,7 @@ pub fn join(request: &StartRequest, container_pid: i32) -> Result<(), String> {
         fs::File::open(format!("/proc/{container_pid}/ns/{name}"))
             .map_err(|error| format!("open its {name} namespace: {error}"))
     };
+    apparmor(&request.spec.security)?;
     let (mnt, cgroup) = (open("mnt")?, open("cgroup")?);
     request.cgroup.enter().map_err(|error| error.to_string())?;
     for (name, namespace) in [("cgroup", &cgroup), ("mnt", &mnt)] {

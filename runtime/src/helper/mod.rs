@@ -60,6 +60,9 @@ pub struct HelperConfig {
     /// False for a helper of an earlier version, which would pass over a container's own seccomp profile.
     #[serde(default)]
     pub knows_profiles: bool,
+    /// The same of its AppArmor profile, and of its devices.
+    #[serde(default)]
+    pub knows_apparmor: bool,
 }
 
 /// What identifies a helper, beyond its socket.
@@ -151,14 +154,14 @@ fn prepare(dir: &Path) -> Result<server::Server> {
     };
     if !spec.host_ipc {
         let bytes = if spec.shm_bytes == 0 { 64 << 20 } else { spec.shm_bytes };
-        tmpfs(&dir.join(SHM_DIR), bytes, 0o1777)?;
+        tmpfs(&dir.join(SHM_DIR), bytes, 0o1777, 0)?;
         users
             .iter()
             .try_for_each(|users| users.give(&dir.join(SHM_DIR)))
             .context(on("hand over the shared memory in", dir))?;
     }
     for volume in &spec.tmpfs {
-        tmpfs(&volume.path, volume.size_bytes, volume.mode)?;
+        tmpfs(&volume.path, volume.size_bytes, volume.mode, volume.page_bytes)?;
     }
     spec.shared.iter().try_for_each(|dir| share(dir))?;
     let pod_mounts = fs::File::open("/proc/self/ns/mnt").context(|| "open the pod's mount namespace".into())?.into();
@@ -207,11 +210,13 @@ fn share(dir: &Path) -> Result<()> {
         .context(on("share the mounts below", dir))
 }
 
-fn tmpfs(dir: &Path, size_bytes: u64, mode: u32) -> Result<()> {
+fn tmpfs(dir: &Path, size_bytes: u64, mode: u32, page_bytes: u64) -> Result<()> {
     fs::create_dir_all(dir).context(on("make", dir))?;
     let size = if size_bytes == 0 { String::new() } else { format!(",size={size_bytes}") };
-    let options = format!("mode={mode:o}{size}");
-    mount(Some("tmpfs"), dir, Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some(options.as_str()))
+    let (kind, pages) =
+        if page_bytes == 0 { ("tmpfs", String::new()) } else { ("hugetlbfs", format!(",pagesize={page_bytes}")) };
+    let options = format!("mode={mode:o}{size}{pages}");
+    mount(Some(kind), dir, Some(kind), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some(options.as_str()))
         .context(|| format!("mount a memory file system on {}", dir.display()))
 }
 

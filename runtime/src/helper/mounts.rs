@@ -73,6 +73,11 @@ pub fn enter_root(
     overlay(request, &root_path, nodev)?;
     let root = Root::open(&root_path)?;
     as_root_of(users, || kernel(&root, request, pod, pod_dir, nodev, users))?;
+    // A privileged container has the host's own `/dev`, in which nothing is to be made.
+    let has_it = |target: &str| security.privileged && target.starts_with("/dev/");
+    for device in request.spec.devices.iter().filter(|device| !has_it(&device.target)) {
+        as_root_of(users, || root.bind(&device.source, &device.target, Make::File, 0))?;
+    }
     // Before the volumes, in which a neighbour may be renaming things at this moment.
     if !security.privileged && !security.unmasked_proc {
         protect(&root)?;

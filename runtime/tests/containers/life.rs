@@ -97,7 +97,7 @@ fn volumes() -> Result<(), Failed> {
         std::fs::create_dir_all(data.join("sub"))?;
         std::fs::write(data.join("file"), "content\n")?;
         std::os::unix::fs::symlink("/etc", data.join("trap"))?;
-        let tmpfs = skiff_runtime::Tmpfs { path: memory.clone(), size_bytes: 1 << 20, mode: 0o1777 };
+        let tmpfs = skiff_runtime::Tmpfs { path: memory.clone(), size_bytes: 1 << 20, mode: 0o1777, page_bytes: 0 };
         let spec = PodSpec { id: "volumes".into(), tmpfs: vec![tmpfs], ..PodSpec::default() };
         let pod = fixture.runtime.create_pod(spec).await?;
         let mount = |source: &std::path::Path, sub_path: &str, target: &str, read_only: bool| Mount {

@@ -5,9 +5,11 @@
 //!   figures     control groups and /proc  ─► what the node, its pods and containers use now
 //!   summary     figures ─► /stats/summary          (JSON)
 //!   prometheus  figures ─► /metrics, /metrics/resource
+//!   cadvisor    control groups ─► /metrics/cadvisor
 //!   usage       figures ─► the servers, with heartbeats
 //! ```
 
+mod cadvisor;
 mod figures;
 mod prometheus;
 mod summary;
@@ -64,14 +66,17 @@ struct Inner {
 }
 
 /// What the node's pods are held to, as a kubelet's configuration says it.
-pub fn settings(config: &PodsConfig) -> Value {
+pub fn settings(config: &PodsConfig, max_pods: u32) -> Value {
     let pressure = &config.pressure;
     json!({"kubeletconfig": {
         "kind": "KubeletConfiguration",
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "clusterDomain": config.cluster_domain,
         "clusterDNS": config.cluster_dns,
-        "maxPods": 110,
+        "maxPods": max_pods,
+        "containerLogMaxSize": config.bounds.log_bytes.to_string(),
+        "containerLogMaxFiles": config.bounds.log_files,
+        "evictionSoft": pressure.eviction_soft.thresholds.texts().collect::<HashMap<_, _>>(),
         "podPidsLimit": if config.pod_pids_max == 0 { -1 } else { i64::try_from(config.pod_pids_max).unwrap_or(i64::MAX) },
         "allowedUnsafeSysctls": config.allowed_unsafe_sysctls,
         "podLogsDir": config.log_dir.display().to_string(),
@@ -119,6 +124,7 @@ impl Kubelet {
             .route("/configz", get(async |State(kubelet): State<Kubelet>| Json(kubelet.0.settings.clone())))
             .route("/metrics", get(metrics))
             .route("/metrics/resource", get(resource_metrics))
+            .route("/metrics/cadvisor", get(container_metrics))
             .route("/stats/summary", get(stats))
             .route("/containerLogs/{namespace}/{pod}/{container}", get(logs))
             .route("/logs", any(machine_logs))
@@ -160,6 +166,12 @@ async fn metrics(State(kubelet): State<Kubelet>) -> Response {
 
 async fn resource_metrics(State(kubelet): State<Kubelet>) -> Result<Response, Refusal> {
     Ok(([(CONTENT_TYPE, TEXT)], prometheus::resources(&kubelet.figures().await?)).into_response())
+}
+
+async fn container_metrics(State(kubelet): State<Kubelet>) -> Result<Response, Refusal> {
+    let text = tokio::task::spawn_blocking(move || cadvisor::gather(&kubelet.0.pods)).await;
+    let text = text.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")))?;
+    Ok(([(CONTENT_TYPE, TEXT)], text).into_response())
 }
 
 async fn stats(State(kubelet): State<Kubelet>) -> Result<Response, Refusal> {

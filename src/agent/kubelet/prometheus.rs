@@ -5,25 +5,30 @@ use skiff_pods::VisiblePod;
 use std::fmt::{Display, Write as _};
 
 /// Writes one metric: its head, and a line for each of its values.
-struct Family<'a>(&'a mut String, &'static str);
+pub struct Family<'a>(&'a mut String, &'static str);
 
 impl<'a> Family<'a> {
-    fn new(out: &'a mut String, name: &'static str, kind: &str, help: &str) -> Family<'a> {
+    pub fn new(out: &'a mut String, name: &'static str, kind: &str, help: &str) -> Family<'a> {
         let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
         Family(out, name)
     }
 
     /// `at_ms`: when it was measured; 0 for the moment of reading.
-    fn line(&mut self, labels: &[(&str, &str)], value: impl Display, at_ms: u64) {
-        let labels: Vec<String> = labels.iter().map(|(name, value)| format!("{name}={value:?}")).collect();
+    pub fn line(&mut self, labels: &[(&str, &str)], value: impl Display, at_ms: u64) {
+        let labels: Vec<String> = labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escaped(value))).collect();
         let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
         let at = if at_ms == 0 { String::new() } else { format!(" {at_ms}") };
         let _ = writeln!(self.0, "{}{labels} {value}{at}", self.1);
     }
 }
 
-fn seconds(us: u64) -> f64 {
+pub fn seconds(us: u64) -> f64 {
     us as f64 / 1e6
+}
+
+/// The format knows these three, and refuses a whole page for any other.
+fn escaped(value: &str) -> String {
+    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
 /// CPU and memory of the node, its pods and their containers.

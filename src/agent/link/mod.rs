@@ -58,6 +58,9 @@ struct Inner {
     pressure: Mutex<Pressure>,
     /// As `status.images` of the Node; None until they were looked at.
     images: Mutex<Option<serde_json::Value>>,
+    /// By resource: how many devices plugins tell of, and how many of them are healthy.
+    devices: Mutex<BTreeMap<String, [usize; 2]>>,
+    goes_down: AtomicBool,
     corrections: Mutex<Corrections>,
     welcome: watch::Sender<Option<pb::Welcome>>,
     tables: watch::Sender<Arc<Tables>>,
@@ -114,6 +117,8 @@ impl Link {
             condition: Mutex::default(),
             pressure: Mutex::default(),
             images: Mutex::default(),
+            devices: Mutex::default(),
+            goes_down: AtomicBool::new(false),
             corrections: Mutex::default(),
             welcome: watch::Sender::new(None),
             tables: watch::Sender::new(Arc::new(tables)),
@@ -147,12 +152,15 @@ impl Link {
         let path = dir.join("welcome.pb");
         if let Ok(kept) = std::fs::read(&path)
             && let Ok(welcome) = <pb::Welcome as prost::Message>::decode(&kept[..])
+// A power cut may have left it empty.
+&& !welcome.cluster_cidr.is_empty()
         {
             return Ok(welcome);
         }
         let mut answer = self.inner.welcome.subscribe();
         let welcome = answer.wait_for(Option::is_some).await?.clone().unwrap_or_default();
         skiff_runtime::private::write(&path, &prost::Message::encode_to_vec(&welcome))?;
+        std::fs::File::open(&path)?.sync_all()?;
         Ok(welcome)
     }
 
@@ -235,7 +243,31 @@ impl Link {
         }
     }
 
-    fn add_images(&self, status: &mut serde_json::Value) {
+    /// Says which devices the node has, if that is news.
+    pub fn has_devices(&self, devices: BTreeMap<String, [usize; 2]>) {
+        let before = std::mem::replace(&mut *lock(&self.inner.devices), devices.clone());
+        if before != devices {
+            self.tell_node_status();
+        }
+    }
+
+    /// The node is not ready any more, because its machine goes down.
+    pub fn goes_down(&self) {
+        self.inner.goes_down.store(true, Ordering::Release);
+        self.inner.ready.store(false, Ordering::Release);
+        self.tell_node_status();
+    }
+
+    /// Adds what has become known since the machine was looked at.
+    fn complete(&self, status: &mut serde_json::Value) {
+        for (resource, [all, healthy]) in lock(&self.inner.devices).iter() {
+            status["capacity"][resource] = all.to_string().into();
+            status["allocatable"][resource] = healthy.to_string().into();
+        }
+        let ready = status["conditions"].as_array_mut().into_iter().flatten().find(|one| one["type"] == "Ready");
+        if let Some(ready) = ready.filter(|_| self.inner.goes_down.load(Ordering::Acquire)) {
+            ready["message"] = "node is shutting down".into();
+        }
         if let Some(images) = lock(&self.inner.images).clone() {
             status["images"] = images;
         }
@@ -245,44 +277,42 @@ impl Link {
         let ready = self.inner.ready.load(Ordering::Acquire);
         let (pressure, more) = (*lock(&self.inner.pressure), lock(&self.inner.condition).clone());
         let mut status = self.inner.machine.status(ready, pressure, more.as_ref());
-        self.add_images(&mut status);
+        self.complete(&mut status);
         self.tell(Up::NodeStatus(pb::NodeStatus { status_json: status.to_string().into() }));
     }
 
-    /// Takes the pods' reports.
-    pub async fn report(self, mut reports: mpsc::Receiver<Report>) {
-        while let Some(report) = reports.recv().await {
-            match report {
-                Report::Pressure(pressure) => {
-                    *lock(&self.inner.pressure) = pressure;
-                    self.tell_node_status();
-                }
-                Report::PodStatus { namespace, name, uid, status } => {
-                    let status_json = serde_json::to_vec(&*status).unwrap_or_default().into();
-                    lock(&self.inner.outbox).set_status(pb::PodStatus { namespace, name, uid, status_json });
-                }
-                Report::PodGone { namespace, name, uid } => {
-                    lock(&self.inner.outbox).pod_is_gone(pb::PodGone { namespace, name, uid });
-                }
-                Report::VolumeGone { name, uid } => {
-                    lock(&self.inner.outbox).volume_is_gone(pb::VolumeGone { name, uid });
-                }
-                Report::Event(e) => self.tell(Up::Event(pb::Event {
-                    namespace: e.namespace,
-                    pod: e.name,
-                    uid: e.uid,
-                    r#type: if e.warning { "Warning" } else { "Normal" }.into(),
-                    reason: e.reason,
-                    message: e.message,
-                    field_path: e.field_path,
-                    name: e.series,
-                    count: e.count,
-                    first_unix_ms: i64::try_from(e.first_ms).unwrap_or(i64::MAX),
-                    last_unix_ms: i64::try_from(e.last_ms).unwrap_or(i64::MAX),
-                })),
+    /// Takes a report of the pods.
+    pub fn report(&self, report: Report) {
+        match report {
+            Report::Pressure(pressure) => {
+                *lock(&self.inner.pressure) = pressure;
+                self.tell_node_status();
             }
-            self.inner.wake.notify_one();
+            Report::PodStatus { namespace, name, uid, status } => {
+                let status_json = serde_json::to_vec(&*status).unwrap_or_default().into();
+                lock(&self.inner.outbox).set_status(pb::PodStatus { namespace, name, uid, status_json });
+            }
+            Report::PodGone { namespace, name, uid } => {
+                lock(&self.inner.outbox).pod_is_gone(pb::PodGone { namespace, name, uid });
+            }
+            Report::VolumeGone { name, uid } => {
+                lock(&self.inner.outbox).volume_is_gone(pb::VolumeGone { name, uid });
+            }
+            Report::Event(e) => self.tell(Up::Event(pb::Event {
+                namespace: e.namespace,
+                pod: e.name,
+                uid: e.uid,
+                r#type: if e.warning { "Warning" } else { "Normal" }.into(),
+                reason: e.reason,
+                message: e.message,
+                field_path: e.field_path,
+                name: e.series,
+                count: e.count,
+                first_unix_ms: i64::try_from(e.first_ms).unwrap_or(i64::MAX),
+                last_unix_ms: i64::try_from(e.last_ms).unwrap_or(i64::MAX),
+            })),
         }
+        self.inner.wake.notify_one();
     }
 
     /// A token for a pod, from whichever server the session is with.
@@ -381,7 +411,7 @@ impl Link {
         let (send, outgoing) = mpsc::channel(64);
         let (pressure, more) = (*lock(&inner.pressure), lock(&inner.condition).clone());
         let mut object = inner.machine.object(inner.ready.load(Ordering::Acquire), pressure, more.as_ref());
-        self.add_images(&mut object["status"]);
+        self.complete(&mut object["status"]);
         let node = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         let all_behind = inner.behind.load(Ordering::Relaxed) >= 2 * self.servers().len();
         let revision = if all_behind { 0 } else { inner.tables.borrow().desired.revision };
@@ -449,7 +479,13 @@ impl Link {
     }
 
     /// Every server hears it.
-    pub fn tell_usage(&self, usage: pb::Usage) {
+    pub fn tell_usage(&self, mut usage: pb::Usage) {
+        let tables = self.inner.tables.borrow().clone();
+        for pod in &mut usage.pods {
+            if let Some(uid) = super::mirror::uid_there(&tables.desired, &pod.namespace, &pod.name, &pod.uid) {
+                pod.uid = uid;
+            }
+        }
         self.inner.usage.send_replace(Some(usage));
     }
 

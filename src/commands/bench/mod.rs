@@ -4,10 +4,12 @@
 //! tails; it does not judge. What must hold is for the tests and the demo to say.
 
 mod api;
+mod containers;
 mod definitions;
 mod idle;
 mod leader;
 mod node;
+mod pods;
 mod samples;
 mod scale;
 mod server;
@@ -23,7 +25,7 @@ use std::time::Duration;
 /// Measure this machine's clusters
 #[derive(clap::Args, Debug)]
 pub struct BenchArgs {
-    /// What to measure; everything but api, definitions and scale when nothing is named
+    /// What to measure; everything but api, definitions, scale, containers and pods when nothing is named
     #[arg(value_enum)]
     what: Vec<What>,
     /// How often, in place of each measurement's own number
@@ -53,6 +55,9 @@ pub struct BenchArgs {
     /// Milliseconds between two heartbeats of a fake node, at most 1000 (scale)
     #[arg(long, default_value_t = 250)]
     beat_ms: u64,
+    /// An OCI runtime that does the same in the same run; several times for several (containers)
+    #[arg(long, value_name = "PROGRAM")]
+    beside: Vec<PathBuf>,
 }
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +76,10 @@ enum What {
     Api,
     /// A thousand kinds that users define
     Definitions,
+    /// A container from its creation to its removal, without a cluster; needs /bin/busybox
+    Containers,
+    /// One node with many pods: how many a second, what they cost, exec, claims; needs /bin/busybox
+    Pods,
     /// One server with thousands of fake nodes and their pods
     Scale,
 }
@@ -95,6 +104,8 @@ async fn measure(what: &[What], args: &BenchArgs, table: &mut Table) -> anyhow::
         match what {
             What::Up => up::measure(runs(10), table).await?,
             What::Start => start::measure(runs(50), table).await?,
+            What::Containers => containers::measure(runs(200), &args.beside, table).await?,
+            What::Pods => pods::measure(runs(1000), table).await?,
             What::Leader => leader::measure(runs(100), table).await?,
             What::Node => node::measure(runs(20), table).await?,
             What::Idle => idle::measure(Duration::from_secs(args.rest_s), table).await?,

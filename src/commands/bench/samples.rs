@@ -29,7 +29,10 @@ pub struct Table {
 impl Table {
     /// A quantity that was sampled.
     pub fn times(&mut self, what: &str, samples: &Samples) {
-        let ms = |share: f64| format!("{:.0} ms", samples.percentile(share));
+        let ms = |share: f64| match samples.percentile(share) {
+            ms @ ..20.0 => format!("{ms:.1} ms"),
+            ms => format!("{ms:.0} ms"),
+        };
         self.line([what.into(), samples.0.len().to_string(), ms(0.5), ms(0.99), ms(1.0)]);
     }
 

@@ -3,6 +3,7 @@
 //! It owns the pod's state alone. Everything slow runs in tasks of its own that come back with an [`Event`]; nothing in
 //! here waits for a process, an image or a network. So a pod that hangs hurts nobody, and a deletion is heard at once.
 
+mod disruption;
 mod outcome;
 mod publish;
 mod resize;
@@ -25,14 +26,17 @@ use crate::life::backoff::Backoff;
 use crate::life::lease;
 use crate::life::observed::{ContainerObserved, End, Observed, Sandbox, Stage, Volumes, container_id};
 use crate::life::plan::{Action, PodState, plan};
+use crate::life::recall::recall;
 use crate::life::record::Record;
 use crate::objects::Key;
 use crate::pressure::conditions::Strain;
 use crate::probes::probe::{self, News};
 use crate::spec::admit;
+use crate::spec::critical::is_static;
 use crate::spec::ephemeral;
+use crate::spec::huge_pages;
 use crate::spec::translate::{PodPaths, identity, stop_signal};
-use crate::steps::kill::Killer;
+use crate::steps::kill::{Killer, LEAST_AFTER_HOOK};
 use crate::steps::prepare;
 use crate::steps::start::{StartError, Started, Starter, target};
 use crate::storage::local_storage::Limits;
@@ -119,6 +123,8 @@ pub struct Actor {
     resize_retry_ms: u64,
     /// When files want to be written again for their tokens.
     renew_ms: u64,
+    /// When the first container was asked to end with the pod.
+    stopping_since_ms: Option<u64>,
     refreshing: bool,
     /// The files that are being written are those of a sandbox that has gone.
     refreshing_in_vain: bool,
@@ -165,6 +171,7 @@ impl Actor {
             share,
             resize_retry_ms: 0,
             renew_ms: u64::MAX,
+            stopping_since_ms: None,
             refreshing: false,
             refreshing_in_vain: false,
             sandbox_backoff: Backoff::default(),
@@ -192,6 +199,7 @@ impl Actor {
             actor.set_made(made);
         }
         actor.resume(alive);
+        actor.outlive_shutdown();
         actor
     }
 
@@ -223,6 +231,7 @@ impl Actor {
             for (name, started_ms) in running {
                 self.start_probes(&name, Duration::from_millis(now_ms().saturating_sub(started_ms)));
             }
+            self.forget_ended();
             // Idempotent: addresses and tokens as they should be.
             self.rewire();
             self.refresh(false);
@@ -231,8 +240,10 @@ impl Actor {
 
     /// Runs until the pod is gone or the agent ends.
     pub async fn run(mut self) {
+        recall(&self.current.pod, &mut self.observed, now_ms());
         self.admit().await;
         self.take_stock();
+        self.make_way().await;
         loop {
             self.observe().await;
             let now = now_ms();
@@ -286,7 +297,8 @@ impl Actor {
         let host = admit::Host::read();
         let pressure = self.strain.borrow().pressure;
         let refusal = admit::refusal(self.pod(), &self.ctx.config.allowed_unsafe_sysctls, host);
-        if let Some(end) = refusal.or_else(|| pressure.refusal(self.pod())) {
+        let refusal = refusal.or_else(|| huge_pages::refusal(self.pod(), self.ctx.deps.runtime.huge_pages()));
+        if let Some(end) = refusal.or_else(|| self.comes_too_late()).or_else(|| pressure.refusal(self.pod())) {
             self.act(Action::End(end), now_ms()).await;
             return;
         }
@@ -301,6 +313,7 @@ impl Actor {
         let labels_changed = next.pod.metadata.labels != self.current.pod.metadata.labels
             || next.pod.metadata.annotations != self.current.pod.metadata.annotations;
         self.current = next;
+        recall(&self.current.pod, &mut self.observed, now_ms());
         self.keep_lease();
         if objects_changed {
             // What was missing may be there now.
@@ -360,7 +373,7 @@ impl Actor {
 
     fn set_made(&mut self, made: RuntimePod) {
         self.states = Some(made.watch());
-        self.storage = Limits::of(self.pod()).map(|limits| {
+        self.storage = Limits::of(self.pod()).filter(|_| !is_static(self.pod())).map(|limits| {
             let (made, paths, sender) = (made.clone(), self.paths.clone(), self.sender.clone());
             AbortOnDropHandle::new(tokio::spawn(async move {
                 let why = limits.wait_until_passed(made, paths).await;
@@ -394,7 +407,10 @@ impl Actor {
                 self.refresh(true);
             }
             Action::Start { name } => self.start(&name, now),
-            Action::Kill { name, grace_seconds } => self.kill(&name, grace_seconds, None).await,
+            Action::Kill { name, grace_seconds } => {
+                let left = self.grace_left(&name, grace_seconds, now);
+                self.kill(&name, left, None).await;
+            }
             Action::Replace { name, grace_seconds } => {
                 let message = format!("Container {name} definition changed, will be restarted");
                 self.kill(&name, grace_seconds, Some(message)).await;
@@ -445,6 +461,7 @@ impl Actor {
 
     fn tear_down(&mut self) {
         self.observed.sandbox = Sandbox::TearingDown;
+        self.live.values().for_each(|live| live.cancel.cancel());
         self.live.clear();
         (self.states, self.keeper, self.storage) = (None, None, None);
         // Nobody reads the volumes of a pod that is over, and it may have filled the disk.
@@ -525,7 +542,10 @@ impl Actor {
         seen.stage = Stage::Starting;
         seen.image = container.image.clone().unwrap_or_default();
         let attempt = seen.attempt;
+        // On record before it can be so: the next agent would start it again.
+        self.save(self.reported.clone());
         let processes_of = self.processes_of(name);
+        self.stopping_since_ms = None;
         let live = Live::default();
         let starter = Starter {
             ctx: self.ctx.clone(),
@@ -544,6 +564,15 @@ impl Actor {
             let result = result.unwrap_or_else(|why| Err(StartError::Config(why)));
             let _ = sender.send(Event::Started { name, attempt, result }).await;
         });
+    }
+
+    /// A pod has one grace period: sidecars, which end one after the other, get what is left of it.
+    fn grace_left(&mut self, name: &str, grace_seconds: u64, now: u64) -> u64 {
+        if grace_seconds == 0 || self.live.get(name).is_some_and(|live| live.kill.is_some()) {
+            return grace_seconds;
+        }
+        let passed = now.saturating_sub(*self.stopping_since_ms.get_or_insert(now)) / 1000;
+        grace_seconds.saturating_sub(passed).max(LEAST_AFTER_HOOK.as_secs().min(grace_seconds))
     }
 
     /// Begins to stop a container, or hurries a stop that is under way. `why`: when it will be started again.

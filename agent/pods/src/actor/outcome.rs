@@ -8,8 +8,9 @@ use super::{Actor, CONFIG_RETRY_MS, Event, SETUP_FIRST_MS, SETUP_LONGEST_MS};
 use crate::context::now_ms;
 use crate::life::backoff::Backoff;
 use crate::life::observed::{End, Exit, Sandbox, Stage, Volumes, container_id};
-use crate::life::plan::{Action, EVICTED};
+use crate::life::plan::EVICTED;
 use crate::life::restart::{restarts, start_over};
+use crate::pressure::excess::tell_of_forks;
 use crate::probes::probe::{Kind, News};
 use crate::spec::translate::identity;
 use crate::steps::start::{StartError, Started};
@@ -45,8 +46,17 @@ impl Actor {
                 }),
             };
             if let Some(exit) = exit {
+                if exit.reason == "OOMKilled" {
+                    let why = format!("Container {name} was killed for want of memory");
+                    self.event(Some(&name), true, "OOMKilled", why).await;
+                }
+                if exit.code != 0 && made.refused_forks(&id) > 0 {
+                    tell_of_forks(&self.ctx, self.pod()).await;
+                }
                 self.ended(&name, exit).await;
                 if !state.gone {
+                    // Its exit code is on record before the helper forgets it.
+                    self.save(self.reported.clone());
                     let made = made.clone();
                     tokio::spawn(async move { made.remove_container(&id).await });
                 }
@@ -61,6 +71,21 @@ impl Actor {
             let message = "The node lost its lease on the pod, which may run elsewhere by now".into();
             self.observed.end = Some(End { failed: true, reason: "NodeLost".into(), message });
         }
+    }
+
+    /// Removes the instances whose end an earlier agent has noted as its last deed.
+    pub(super) fn forget_ended(&self) {
+        let Some(made) = &self.made else { return };
+        let exits = self.observed.containers.values().flat_map(|seen| seen.exit().into_iter().chain(&seen.last));
+        for exit in exits {
+            let (made, id) = (made.clone(), exit.id.clone());
+            tokio::spawn(async move { made.remove_container(&id).await });
+        }
+    }
+
+    pub(super) fn give_devices_back(&self) {
+        let uid = identity(self.pod()).uid;
+        self.ctx.deps.devices.take_back(|pod| pod == uid);
     }
 
     fn exit_of(&self, name: &str, attempt: u32, ended: &skiff_runtime::ContainerState) -> Exit {
@@ -122,28 +147,7 @@ impl Actor {
             Event::Files { first, result } => self.files_written(first, result, now).await,
             Event::Started { name, attempt, result } => self.started(&name, attempt, result, now).await,
             Event::Probe { name, attempt, news } => self.probed(&name, attempt, news).await,
-            Event::Evicted(message) => drop(self.evict(message, now).await),
-        }
-    }
-
-    /// Ends the pod for what it took; false for one that ends already.
-    async fn evict(&mut self, message: String, now: u64) -> bool {
-        let goes_on = self.observed.end.is_none() && self.pod().metadata.deletion_timestamp.is_none();
-        if goes_on {
-            let end = End { failed: true, reason: EVICTED.into(), message };
-            self.act(Action::End(end), now).await;
-        }
-        goes_on
-    }
-
-    /// Ends the pod if its node is short of something and it is this one's turn to go.
-    pub(super) async fn make_way(&mut self) {
-        let uid = identity(self.pod()).uid;
-        let eviction = self.strain.borrow_and_update().evicted.clone().filter(|eviction| eviction.uid == uid);
-        if let Some(eviction) = eviction
-            && self.evict(eviction.message.clone(), now_ms()).await
-        {
-            self.observed.disruption = Some(eviction.message);
+            Event::Evicted(message) => drop(self.fail(EVICTED, message).await),
         }
     }
 
@@ -156,6 +160,7 @@ impl Actor {
         self.observed.ip = None;
         if self.observed.end.is_some() || self.pod().metadata.deletion_timestamp.is_some() {
             self.share.give_back();
+            self.give_devices_back();
             return;
         }
         self.start_over(now_ms());

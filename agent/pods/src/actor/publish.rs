@@ -1,6 +1,6 @@
 //! What others learn of a pod: its status, its record, its streams, and in the end that it is gone.
 
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 
 use super::Actor;
 use crate::desired::Report;
@@ -26,12 +26,7 @@ impl Actor {
         let status = status(self.pod(), &self.observed, &situation, &self.reported, now);
         let changed = status != self.reported;
         if changed || self.saved.as_ref() != Some(&self.observed) {
-            let record =
-                Record { pod: Pod::clone(self.pod()), observed: self.observed.clone(), status: status.clone() };
-            if let Err(error) = record.save(&self.paths.dir) {
-                tracing::error!(dir = %self.paths.dir.display(), "save a pod's record: {error}");
-            }
-            self.saved = Some(self.observed.clone());
+            self.save(status.clone());
         }
         // An agent that came back tells every status once: somebody may have spoken for the pod meanwhile.
         if changed || !self.told {
@@ -42,6 +37,14 @@ impl Actor {
                 Report::PodStatus { namespace: id.namespace, name: id.name, uid: id.uid, status: Box::new(status) };
             let _ = self.ctx.reports.send(report).await;
         }
+    }
+
+    pub(super) fn save(&mut self, status: PodStatus) {
+        let record = Record { pod: Pod::clone(self.pod()), observed: self.observed.clone(), status };
+        if let Err(error) = record.save(&self.paths.dir) {
+            tracing::error!(dir = %self.paths.dir.display(), "save a pod's record: {error}");
+        }
+        self.saved = Some(record.observed);
     }
 
     fn show(&self) {
@@ -86,6 +89,7 @@ impl Actor {
     pub(super) async fn clean(&mut self) {
         let id = identity(self.pod());
         self.directory.remove(&self.key(), &id.uid);
+        self.give_devices_back();
         let dirs = [self.paths.dir.clone(), self.paths.logs.clone()];
         let removed = tokio::task::spawn_blocking(move || {
             for dir in &dirs {

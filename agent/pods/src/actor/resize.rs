@@ -27,7 +27,11 @@ impl Actor {
                 seen.resources = self.observed.given.get(name).cloned();
             }
         }
-        self.share.set(Requests::of(&as_given(self.pod(), &self.observed.given)));
+        let pod = as_given(self.pod(), &self.observed.given);
+        self.share.set(Requests::of(&pod));
+        if let Some(Err(error)) = self.made.as_ref().map(|made| made.weigh(pod_resources(&pod).cpu_shares)) {
+            tracing::warn!("count a pod in its class of service: {error}");
+        }
     }
 
     /// Brings what is in force nearer to what the object asks for.
@@ -103,7 +107,8 @@ impl Actor {
     /// Gives a running container other limits, and its pod the weight that goes with them.
     fn limit(&self, name: &str, id: &str, has: &Amounts, given: &Amounts) -> Result<(), String> {
         let Some(made) = &self.made else { return Err("the pod has no sandbox".into()) };
-        let (before, limits) = (kernel_resources(has), kernel_resources(given));
+        let (before, mut limits) = (kernel_resources(has), kernel_resources(given));
+        limits.memory_high_bytes = self.ctx.config.bounds.memory_high_bytes(given, self.ctx.config.capacity);
         let decreases =
             limits.memory_bytes > 0 && (before.memory_bytes == 0 || limits.memory_bytes < before.memory_bytes);
         let used = if decreases { made.container_stats(id).memory_bytes } else { 0 };

@@ -8,7 +8,7 @@ use serde_json::json;
 use skiff_api::admission::limits::pod_total;
 use tokio::sync::watch;
 
-use crate::spec::resources::NodeCapacity;
+use crate::spec::resources::{NodeCapacity, overhead};
 
 /// What a pod asks for, its containers together.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -24,8 +24,11 @@ impl Requests {
     pub fn of(pod: &Pod) -> Requests {
         let total = pod_total(&json!(pod), "requests");
         Requests {
-            cpu_millis: total.get("cpu").map_or(0, |amount| amount.milli_value()),
-            memory_bytes: total.get("memory").map_or(0, |amount| amount.value()),
+            cpu_millis: total.get("cpu").map_or(0, |amount| amount.milli_value()).saturating_add(overhead(pod, "cpu")),
+            memory_bytes: total
+                .get("memory")
+                .map_or(0, |amount| amount.value())
+                .saturating_add(overhead(pod, "memory")),
         }
     }
 }

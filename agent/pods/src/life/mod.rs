@@ -5,6 +5,7 @@ pub mod backoff;
 pub mod lease;
 pub mod observed;
 pub mod plan;
+pub mod recall;
 pub mod record;
 pub mod resize;
 pub mod restart;

@@ -34,6 +34,9 @@ pub struct Observed {
     /// It ended for the sake of others, and this is why.
     #[serde(default)]
     pub disruption: Option<String>,
+    /// Its node, which wants it gone, waits no longer than this for a container.
+    #[serde(default)]
+    pub grace_seconds_max: Option<u64>,
     /// Everything is removed.
     pub cleaned: bool,
 }

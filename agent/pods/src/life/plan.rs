@@ -94,7 +94,7 @@ const VOLUMES_WAIT_MS: u64 = 10_000;
 /// Why a pod ends that took too much of its node.
 pub const EVICTED: &str = "Evicted";
 /// Such a pod gets no time to take more: the kubelet's grace for it.
-const EVICTED_GRACE_SECONDS: u64 = 1;
+pub const EVICTED_GRACE_SECONDS: u64 = 1;
 
 /// Decides.
 pub fn plan(wanted: PodState<'_>, observed: &Observed, now_ms: u64) -> Plan {
@@ -275,7 +275,11 @@ pub fn grace_seconds(pod: &Pod) -> u64 {
 
 fn stop(plan: &mut Plan, wanted: PodState<'_>, spec: &PodSpec, observed: &Observed, deleted: bool) {
     let evicted = observed.end.as_ref().is_some_and(|end| end.reason == EVICTED);
-    let grace_seconds = if evicted { EVICTED_GRACE_SECONDS } else { grace_seconds(wanted.pod) };
+    let grace_seconds = match observed.grace_seconds_max {
+        Some(most) => grace_seconds(wanted.pod).min(most),
+        None if evicted => EVICTED_GRACE_SECONDS,
+        None => grace_seconds(wanted.pod),
+    };
     let active = |name: &&String| observed.containers.get(*name).is_some_and(ContainerObserved::active);
     let kill = |plan: &mut Plan, name: &String| {
         plan.actions.push(Action::Kill { name: name.clone(), grace_seconds });

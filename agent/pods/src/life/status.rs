@@ -83,7 +83,7 @@ pub fn status(pod: &Pod, observed: &Observed, situation: &Situation, before: &Po
         status.reason = Some(end.reason.clone()).filter(|reason| !reason.is_empty());
         status.message = Some(end.message.clone()).filter(|message| !message.is_empty() && status.reason.is_some());
     }
-    let over = matches!(phase, "Succeeded" | "Failed");
+    let over = matches!(phase, "Succeeded" | "Failed") || observed.end.is_some();
     let conditions = Conditions { pod, before, now_ms, over, phase };
     let mut all = conditions.all(spec, ready_to_start, init_done, &init_containers, &containers);
     all.extend(conditions.resize(&observed.resize));
@@ -111,7 +111,9 @@ fn ephemeral_statuses(id: &PodIdentity, spec: &PodSpec, observed: &Observed) -> 
 }
 
 fn phase(spec: &PodSpec, observed: &Observed, pod: &Pod, containers: &[ContainerStatus]) -> &'static str {
-    if let Some(end) = &observed.end {
+    // Who sees it Failed starts another in its place, so not while it takes its time to end.
+    let lingers = observed.disruption.is_some() && observed.containers.values().any(ContainerObserved::active);
+    if let Some(end) = observed.end.as_ref().filter(|_| !lingers) {
         return if end.failed { "Failed" } else { "Succeeded" };
     }
     let all_ended = spec

@@ -33,6 +33,15 @@ pub struct Strain {
     pub pressure: Pressure,
     /// Who was told last to go.
     pub evicted: Option<Eviction>,
+    /// The machine goes down.
+    pub shutdown: Option<Shutdown>,
+}
+
+/// Whose turn it is to end before the machine does, and how long they have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Shutdown {
+    pub with_critical: bool,
+    pub grace_seconds: u64,
 }
 
 /// A pod has to go, for the sake of the others.
@@ -40,6 +49,7 @@ pub struct Strain {
 pub struct Eviction {
     pub uid: String,
     pub message: String,
+    pub grace_seconds: u64,
 }
 
 impl Pressure {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::pressure::reserved::Reserved;
 use crate::pressure::signals::{Amount, Signal};
+use crate::pressure::soft::Soft;
 use crate::pressure::thresholds::Thresholds;
 use crate::spec::resources::NodeCapacity;
 
@@ -12,6 +13,8 @@ use crate::spec::resources::NodeCapacity;
 pub struct PressureConfig {
     /// Below these pods are evicted at once.
     pub eviction_hard: Thresholds,
+    /// Below these after a while.
+    pub eviction_soft: Soft,
     /// What pods cannot have at all.
     pub reserved: Reserved,
     /// How long a condition stays after what it says has ended.
@@ -34,6 +37,7 @@ impl Default for PressureConfig {
     fn default() -> PressureConfig {
         PressureConfig {
             eviction_hard: Thresholds::default(),
+            eviction_soft: Soft::default(),
             reserved: Reserved::default(),
             transition_period: Duration::from_secs(300),
             image_gc: ImageGc { high_percent: 85, low_percent: 80 },

@@ -7,7 +7,7 @@ use skiff_api::quantity::{Format, Quantity};
 
 use crate::pressure::signals::{Observed, Signal};
 
-/// At most one for each signal; a signal without one does not matter.
+/// A signal without one does not matter.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Thresholds(Vec<(Signal, Bound)>);
 
@@ -57,6 +57,11 @@ impl Thresholds {
     /// Below which amount there is too little; 0 where that never is.
     pub fn threshold(&self, signal: Signal, capacity: u64) -> u64 {
         self.0.iter().find(|(one, _)| *one == signal).map_or(0, |(_, bound)| bound.of(capacity))
+    }
+
+    /// These, and behind them those of `others` whose signal `counts`.
+    pub fn and(&self, others: &Thresholds, counts: impl Fn(Signal) -> bool) -> Thresholds {
+        Thresholds(self.0.iter().chain(others.0.iter().filter(|(signal, _)| counts(*signal))).copied().collect())
     }
 
     /// By signal, as texts.

@@ -13,6 +13,7 @@ use crate::objects::Key;
 use crate::pressure::ranking::{Candidate, ContainerUsage};
 use crate::pressure::signals::Resource;
 use crate::spec::critical::is_critical;
+use crate::spec::resources::overhead;
 use crate::spec::translate::{PodPaths, identity};
 use crate::storage::disk_usage::DiskUsage;
 use crate::storage::local_storage::Usage;
@@ -33,6 +34,7 @@ fn candidate(key: Key, pod: &VisiblePod, made: &RuntimePod, paths: &PodPaths, re
     let (used, containers) = used(pod, made, paths, resource);
     let spec = pod.object.spec.clone().unwrap_or_default();
     let requested = pod_total(&json!(*pod.object), "requests").get(resource.name()).map_or(0, Quantity::value);
+    let requested = requested.saturating_add(overhead(&pod.object, resource.name()));
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten()).filter_map(|container| {
         let (name, used) = (container.name.clone(), *containers.get(&container.name)?);
         Some(ContainerUsage { name, used, requested: request(container, resource) })

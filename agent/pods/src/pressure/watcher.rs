@@ -7,11 +7,13 @@ use std::time::Duration;
 use crate::caught::caught;
 use crate::context::{Context, now_ms};
 use crate::desired::Report;
+use crate::life::plan::EVICTED_GRACE_SECONDS;
 use crate::objects::Key;
 use crate::pressure::conditions::{Eviction, Pressure, Transitions};
 use crate::pressure::config::used_percent;
 use crate::pressure::signals::{Observed, Signal};
-use crate::pressure::thresholds::Shortage;
+use crate::pressure::soft::Lasting;
+use crate::pressure::thresholds::{Shortage, Thresholds};
 use crate::pressure::unused::{self, Outcome};
 use crate::pressure::{ranking, usage};
 use crate::streams::visible::Directory;
@@ -31,6 +33,11 @@ struct Watcher {
     ctx: Arc<Context>,
     directory: Directory,
     transitions: Transitions,
+    lasting: Lasting,
+    /// The hard ones, and the soft ones whose time has come.
+    in_force: Thresholds,
+    /// What a pod gets that has to go now.
+    grace_seconds: u64,
     /// Who was told to go, and until when it is waited for.
     leaving: Option<(Key, String, u64)>,
     /// Since when an image that comes keeps others from going.
@@ -45,6 +52,9 @@ pub async fn run(ctx: Arc<Context>, directory: Directory) {
         ctx,
         directory,
         transitions: Transitions::default(),
+        lasting: Lasting::default(),
+        in_force: Thresholds::none(),
+        grace_seconds: EVICTED_GRACE_SECONDS,
         leaving: None,
         busy_since_ms: None,
         rest_until_ms: 0,
@@ -61,9 +71,8 @@ impl Watcher {
     async fn look(&mut self) {
         let (observe, now) = (self.observer(), now_ms());
         let observed = observe();
-        let config = &self.ctx.config.pressure;
-        let mut short = config.eviction_hard.shortages(&observed);
-        let pressure = self.transitions.follow(&short, now, config.transition_period.as_millis() as u64);
+        let pressure = self.follow(&observed, now);
+        let mut short = self.in_force.shortages(&observed);
         self.tell(pressure).await;
         // Before the servers have said what is wanted here, nobody knows what could go from the disk in place of pods.
         let is_known = self.ctx.now().synced;
@@ -83,6 +92,25 @@ impl Watcher {
         if !short.is_empty() {
             self.rest_until_ms = now + REST_MS;
         }
+    }
+
+    /// Notes which thresholds count now, and gives the node's conditions.
+    fn follow(&mut self, observed: &Observed, now: u64) -> Pressure {
+        let config = &self.ctx.config.pressure;
+        let (hard, soft) = (&config.eviction_hard, &config.eviction_soft);
+        let (urgent, mild) = (hard.shortages(observed), soft.thresholds.shortages(observed));
+        let due = self.lasting.follow(&mild, &soft.periods, now);
+        self.in_force = hard.and(&soft.thresholds, |signal| due.contains(&signal));
+        self.grace_seconds = EVICTED_GRACE_SECONDS.max(if urgent.is_empty() { soft.pod_grace_seconds } else { 0 });
+        // Who was given time has none any more when things get worse.
+        self.ctx.strain.send_if_modified(|strain| {
+            let Some(slow) = strain.evicted.as_mut().filter(|one| one.grace_seconds > self.grace_seconds) else {
+                return false;
+            };
+            slow.grace_seconds = self.grace_seconds;
+            true
+        });
+        self.transitions.follow(&[urgent, mild].concat(), now, config.transition_period.as_millis() as u64)
     }
 
     fn observer(&self) -> impl Fn() -> Observed + Send + 'static {
@@ -138,7 +166,7 @@ impl Watcher {
     fn is_leaving(&mut self, now: u64) -> bool {
         let still = self.leaving.take().filter(|((namespace, name), uid, until_ms)| {
             let pod = self.directory.get(namespace, name).filter(|pod| pod.uid == *uid && !pod.is_torn_down);
-            pod.is_some() && now < *until_ms
+            pod.is_some() && now < until_ms.saturating_add(self.grace_seconds.saturating_mul(1000))
         });
         self.leaving = still;
         self.leaving.is_some()
@@ -151,8 +179,7 @@ impl Watcher {
         if signal.resource().is_disk() && self.throw_away(shortage, is_of_images || !is_image_fs_apart, now).await {
             return true;
         }
-        let hard = &self.ctx.config.pressure.eviction_hard;
-        let short = hard.shortages(&self.observer()());
+        let short = self.in_force.shortages(&self.observer()());
         let Some(shortage) = short.into_iter().find(|shortage| shortage.signal == signal) else { return true };
         // To end pods would make no room where they write nothing.
         !(is_image_fs_apart && is_of_images) && self.evict(&shortage, now).await
@@ -163,8 +190,8 @@ impl Watcher {
         let signal = shortage.signal;
         let (ctx, directory) = (self.ctx.clone(), self.directory.clone());
         let _ = tokio::task::spawn_blocking(move || unused::remove_logs(&ctx.config, &directory)).await;
-        let hard = self.ctx.config.pressure.eviction_hard.clone();
-        let is_enough = move |now: &Observed| hard.shortages(now).iter().all(|shortage| shortage.signal != signal);
+        let in_force = self.in_force.clone();
+        let is_enough = move |now: &Observed| in_force.shortages(now).iter().all(|shortage| shortage.signal != signal);
         if !with_images || self.remove_images(is_enough).await != Outcome::Busy {
             self.busy_since_ms = None;
             return false;
@@ -185,7 +212,7 @@ impl Watcher {
         tracing::warn!(namespace = pod.key.0, pod = pod.key.1, "evicted: {message}");
         self.ctx.node_event(true, "EvictionThresholdMet", format!("Attempting to reclaim {}", resource.name())).await;
         self.leaving = Some((pod.key, pod.uid.clone(), now + LEAVES_WITHIN_MS));
-        let eviction = Eviction { uid: pod.uid, message };
+        let eviction = Eviction { uid: pod.uid, message, grace_seconds: self.grace_seconds };
         self.ctx.strain.send_modify(|strain| strain.evicted = Some(eviction));
         true
     }

@@ -7,6 +7,7 @@
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
 use crate::life::observed::End;
+use crate::spec::apparmor::{self, Wish};
 
 /// Parameters that a pod may set without being asked whether it may: they are of its own namespaces, and hurt neither
 /// its neighbours nor its node (Kubernetes documentation, "Using sysctls", the safe set of 1.36).
@@ -30,12 +31,15 @@ const SAFE: [&str; 12] = [
 pub struct Host {
     /// The kernel enforces SELinux labels, which this runtime does not set.
     pub selinux: bool,
+    /// The kernel enforces AppArmor profiles.
+    pub apparmor: bool,
 }
 
 impl Host {
     /// As it is now (selinuxfs(5) is mounted when SELinux is on).
     pub fn read() -> Host {
-        Host { selinux: std::path::Path::new("/sys/fs/selinux/enforce").exists() }
+        let has = |path: &str| std::path::Path::new(path).exists();
+        Host { selinux: has("/sys/fs/selinux/enforce"), apparmor: has("/sys/kernel/security/apparmor") }
     }
 }
 
@@ -52,8 +56,8 @@ pub fn refusal(pod: &Pod, allowed: &[String], host: Host) -> Option<End> {
     if let Err(why) = sysctls(spec, allowed) {
         return end("SysctlForbidden", why);
     }
-    if wants_apparmor(pod, spec) {
-        let why = "Cannot enforce AppArmor: this node's runtime applies no AppArmor profiles; use type Unconfined";
+    if !host.apparmor && containers(spec).any(|container| matches!(apparmor::wish(pod, container), Wish::Profile(_))) {
+        let why = "Cannot enforce AppArmor: AppArmor is not enabled on the host; use type Unconfined";
         return end("AppArmor", why.into());
     }
     if host.selinux && has_selinux(spec) {
@@ -65,9 +69,6 @@ pub fn refusal(pod: &Pod, allowed: &[String], host: Host) -> Option<End> {
 
 /// What the runtime has no means for: the sandbox is not made.
 pub fn unsupported(spec: &PodSpec) -> Result<(), String> {
-    if let Some(class) = spec.runtime_class_name.as_deref().filter(|class| !class.is_empty()) {
-        return Err(format!("failed to get sandbox runtime: no runtime for {class:?} is configured"));
-    }
     if spec.resource_claims.iter().flatten().next().is_some() {
         return Err("resourceClaims need dynamic resource allocation, which this node does not support".into());
     }
@@ -77,11 +78,6 @@ pub fn unsupported(spec: &PodSpec) -> Result<(), String> {
 /// Why a container cannot be made as it is asked for.
 pub fn unsupported_container(pod: &Pod, container: &Container) -> Result<(), String> {
     let own = container.security_context.as_ref();
-    // A pod that asks for one from the start is refused as a whole; an ephemeral container comes later.
-    let armor = own.and_then(|context| context.app_armor_profile.as_ref());
-    if armor.is_some_and(|profile| profile.type_ != "Unconfined") {
-        return Err("this node's runtime applies no AppArmor profiles; use type Unconfined".into());
-    }
     if own.and_then(|context| context.proc_mount.as_deref()).is_some_and(|mount| mount == "Unmasked")
         && !has_own_users(pod)
     {
@@ -126,16 +122,6 @@ fn has_selinux(spec: &PodSpec) -> bool {
         || contexts(spec).any(|context| context.se_linux_options.is_some())
 }
 
-/// A profile other than `Unconfined`, by field or by the annotation that came before it.
-fn wants_apparmor(pod: &Pod, spec: &PodSpec) -> bool {
-    let shared = spec.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
-    let own = contexts(spec).filter_map(|context| context.app_armor_profile.as_ref());
-    let annotated = pod.metadata.annotations.iter().flatten().any(|(key, value)| {
-        key.starts_with("container.apparmor.security.beta.kubernetes.io/") && value != "unconfined"
-    });
-    annotated || own.chain(shared).any(|profile| profile.type_ != "Unconfined")
-}
-
 fn sysctls(spec: &PodSpec, allowed: &[String]) -> Result<(), String> {
     let wanted = spec.security_context.as_ref().and_then(|context| context.sysctls.as_ref());
     for sysctl in wanted.into_iter().flatten() {
@@ -168,7 +154,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    const PLAIN: Host = Host { selinux: false };
+    const PLAIN: Host = Host { selinux: false, apparmor: false };
 
     fn pod(spec: Value) -> Pod {
         let mut spec = spec;
@@ -228,7 +214,7 @@ mod tests {
             Some("AppArmor"),
         );
         check(own(json!({"seLinuxOptions": {"level": "s0"}})), PLAIN, None);
-        check(own(json!({"seLinuxOptions": {"level": "s0"}})), Host { selinux: true }, Some("SELinux"));
+        check(own(json!({"seLinuxOptions": {"level": "s0"}})), Host { selinux: true, ..PLAIN }, Some("SELinux"));
         let mut annotated = pod(json!({}));
         let key = "container.apparmor.security.beta.kubernetes.io/c".to_owned();
         annotated.metadata.annotations = Some([(key, "runtime/default".to_owned())].into());
@@ -251,7 +237,6 @@ mod tests {
         };
         check(json!({"hostUsers": true}), "");
         check(json!({"hostUsers": false}), "");
-        check(json!({"runtimeClassName": "kata"}), "no runtime for \"kata\"");
         check(json!({"resourceClaims": [{"name": "gpu"}]}), "dynamic resource allocation");
         let container = |container: Value, part: &str| {
             let mut container = container;
@@ -268,7 +253,7 @@ mod tests {
             "",
         );
         container(json!({"securityContext": {"procMount": "Unmasked"}}), "hostUsers");
-        container(json!({"securityContext": {"appArmorProfile": {"type": "RuntimeDefault"}}}), "AppArmor");
+
         container(json!({"volumeDevices": [{"name": "v", "devicePath": "/dev/x"}]}), "block volumes");
     }
 }

@@ -7,10 +7,14 @@ const CRITICAL: i32 = 2_000_000_000;
 
 /// By their priority, or because they come from the node itself (static pods): the kubelet's rule.
 pub fn is_critical(pod: &Pod) -> bool {
-    let note = |key: &str| pod.metadata.annotations.as_ref().and_then(|notes| notes.get(key));
-    let is_static = note("kubernetes.io/config.source").is_some_and(|source| source != "api");
     let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
-    is_static || note("kubernetes.io/config.mirror").is_some() || priority >= CRITICAL
+    is_static(pod) || priority >= CRITICAL
+}
+
+/// Whether it comes from a file of the node. Anybody can write the annotation, but the API gives all its pods a time of creation.
+pub fn is_static(pod: &Pod) -> bool {
+    let source = pod.metadata.annotations.as_ref().and_then(|notes| notes.get("kubernetes.io/config.source"));
+    source.is_some_and(|source| source == "file") && pod.metadata.creation_timestamp.is_none()
 }
 
 #[cfg(test)]
@@ -29,6 +33,6 @@ mod tests {
         check(json!({"spec": {"priority": 2_000_000_000, "containers": []}}), true);
         check(noted("kubernetes.io/config.source", "api"), false);
         check(noted("kubernetes.io/config.source", "file"), true);
-        check(noted("kubernetes.io/config.mirror", "a1b2"), true);
+        check(noted("kubernetes.io/config.mirror", "a1b2"), false);
     }
 }

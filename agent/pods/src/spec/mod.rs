@@ -1,10 +1,13 @@
 //! What a pod's object asks for, as the runtime takes it.
 
 pub mod admit;
+pub mod apparmor;
+pub mod bounds;
 pub mod critical;
 pub mod env;
 pub mod ephemeral;
 pub mod fields;
+pub mod huge_pages;
 pub mod resources;
 pub mod seccomp;
 pub mod translate;

@@ -47,7 +47,7 @@ pub fn kernel_resources(wanted: &ResourceRequirements) -> Resources {
         cpu_quota_us: cpu_limit.map_or(0, quota_us),
         cpu_period_us: 100_000,
         memory_bytes: memory.max(0) as u64,
-        pids: 0,
+        ..Resources::default()
     }
 }
 
@@ -55,14 +55,20 @@ pub fn kernel_resources(wanted: &ResourceRequirements) -> Resources {
 pub fn pod_resources(pod: &Pod) -> Resources {
     let own = pod.spec.as_ref().and_then(|spec| spec.resources.clone()).unwrap_or_default();
     let (cpu_request, cpu_limit) = of(&own, "cpu");
+    let more = |limit: Option<i64>, name| Some(limit.filter(|limit| *limit > 0)?.saturating_add(overhead(pod, name)));
     let total = pod_total(&serde_json::json!(pod), "requests").get("cpu").map(|total| total.milli_value());
     Resources {
-        cpu_shares: shares(cpu_request.or(total).unwrap_or(0)),
-        cpu_quota_us: cpu_limit.map_or(0, quota_us),
+        cpu_shares: shares(cpu_request.or(total).unwrap_or(0).saturating_add(overhead(pod, "cpu"))),
+        cpu_quota_us: more(cpu_limit, "cpu").map_or(0, quota_us),
         cpu_period_us: 100_000,
-        memory_bytes: amount(own.limits.as_ref(), "memory").unwrap_or(0).max(0) as u64,
+        memory_bytes: more(amount(own.limits.as_ref(), "memory"), "memory").unwrap_or(0).max(0) as u64,
         ..Resources::default()
     }
+}
+
+/// What a pod's RuntimeClass sets aside for it beyond its containers.
+pub fn overhead(pod: &Pod, name: &str) -> i64 {
+    amount(pod.spec.as_ref().and_then(|spec| spec.overhead.as_ref()), name).unwrap_or(0)
 }
 
 /// CPU time in a period of 100 ms; the kernel takes no less than 1 ms.
@@ -78,16 +84,25 @@ fn shares(millis: i64) -> u64 {
 /// documentation on quality of service for pods.
 pub fn qos_class(pod: &Pod) -> &'static str {
     let Some(spec) = &pod.spec else { return "BestEffort" };
-    let containers = || spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    // What the pod asks for as a whole counts in place of its containers.
+    let has_own = |own: &&ResourceRequirements| own.requests.is_some() || own.limits.is_some();
+    let all: Vec<Option<&ResourceRequirements>> = match spec.resources.as_ref().filter(has_own) {
+        Some(own) => vec![Some(own)],
+        None => spec
+            .containers
+            .iter()
+            .chain(spec.init_containers.iter().flatten())
+            .map(|one| one.resources.as_ref())
+            .collect(),
+    };
     let set =
         |list: Option<&List>| ["cpu", "memory"].iter().any(|name| amount(list, name).is_some_and(|amount| amount > 0));
-    let any =
-        containers().filter_map(|c| c.resources.as_ref()).any(|r| set(r.requests.as_ref()) || set(r.limits.as_ref()));
+    let any = all.iter().flatten().any(|r| set(r.requests.as_ref()) || set(r.limits.as_ref()));
     if !any {
         return "BestEffort";
     }
-    let guaranteed = containers().all(|container| {
-        container.resources.as_ref().is_some_and(|wanted| {
+    let guaranteed = all.iter().all(|resources| {
+        resources.is_some_and(|wanted| {
             ["cpu", "memory"].iter().all(|name| {
                 let (request, limit) = of(wanted, name);
                 limit.is_some_and(|limit| limit > 0) && request == limit
@@ -104,7 +119,7 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, node: NodeCapacity) -> i3
         "BestEffort" => 1000,
         _ => {
             let request = container.resources.as_ref().and_then(|wanted| of(wanted, "memory").0).unwrap_or(0);
-            let part = if node.memory_bytes > 0 { 1000 * request / node.memory_bytes } else { 0 };
+            let part = if node.memory_bytes > 0 { request.saturating_mul(1000) / node.memory_bytes } else { 0 };
             (1000 - part).clamp(3, 999) as i32
         }
     }

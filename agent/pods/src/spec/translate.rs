@@ -9,7 +9,7 @@ use skiff_runtime::{ContainerSpec, ImageConfig, LogSpec, Mount, PodSpec, Resourc
 
 use crate::life::observed::container_id;
 use crate::spec::admit::has_own_users;
-use crate::spec::resources::{NodeCapacity, container_resources, oom_score_adj, pod_resources};
+use crate::spec::resources::{NodeCapacity, container_resources, oom_score_adj, pod_resources, qos_class};
 use crate::storage::volumes::{Content, Place};
 use crate::traits::{EnsuredImage, HostPort, PodIdentity};
 
@@ -41,6 +41,8 @@ pub fn pod_spec(pod: &Pod, hostname: &str, places: &[Place], pids_max: u64, leas
         sysctls: sysctls.into_iter().map(|sysctl| (sysctl.name, sysctl.value)).collect(),
         tmpfs: places.iter().filter_map(|place| place.tmpfs.clone()).collect(),
         shared: places.iter().filter(|place| is_shared(pod, place)).map(|place| place.path.clone()).collect(),
+        // Guaranteed pods stand beside the two other classes, as under a kubelet.
+        class: Some(qos_class(pod)).filter(|class| *class != "Guaranteed").unwrap_or_default().to_lowercase(),
         resources: Resources { pids: pids_max, ..pod_resources(pod) },
         leased,
         ..PodSpec::default()
@@ -171,6 +173,7 @@ impl Parts<'_> {
             log: Some(LogSpec::at(self.paths.log(&container.name, self.attempt))),
             oom_score_adj: oom_score_adj(self.pod, container, self.node),
             rlimits: Vec::new(),
+            devices: Vec::new(),
             stop_signal: stop_signal(container, image),
             processes_of: String::new(),
             labels: BTreeMap::new(),
@@ -284,6 +287,7 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig) -> Result<Sec
         seccomp_unconfined: seccomp.is_some_and(|profile| profile.type_ == "Unconfined"),
         // A file, which whoever starts the container reads.
         seccomp_profile: None,
+        apparmor_profile: None,
         // Without a user namespace it would lay the host bare.
         unmasked_proc: own.proc_mount.as_deref() == Some("Unmasked") && has_own_users(pod),
     })

@@ -10,7 +10,7 @@ use crate::probes::check::Target;
 use crate::steps::start::run_hook;
 
 /// What a container gets after its hook, however long that took: the kubelet's minimum.
-const LEAST_AFTER_HOOK: Duration = Duration::from_secs(2);
+pub const LEAST_AFTER_HOOK: Duration = Duration::from_secs(2);
 
 /// One stop.
 pub struct Killer {
@@ -57,6 +57,10 @@ impl Killer {
         // An error says that it has ended already.
         let _ = self.target.pod.signal(id, self.signal, false).await;
         if tokio::time::timeout(left, self.target.pod.wait_exit(id)).await.is_err() {
+            let (ctx, pod, name) = (self.ctx, self.pod, self.container.name);
+            let why = format!("Container {name} did not end within {:?} of being asked to, and is killed", self.grace);
+            // Apart: this task ends with the container, and the kill is not to wait for anybody.
+            tokio::spawn(async move { ctx.event(&pod, Some(&name), true, "ExceededGracePeriod", why).await });
             let _ = self.target.pod.signal(id, libc::SIGKILL, true).await;
         }
     }

@@ -8,13 +8,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
+use skiff_api::handlers::HANDLERS;
 use skiff_runtime::{Make, Pod as RuntimePod, private};
 
 use crate::context::{Context, now_ms};
 use crate::desired::Desired;
 use crate::life::lease;
 use crate::spec::admit;
+use crate::spec::critical::is_static;
 use crate::spec::fields::Situation;
+use crate::spec::huge_pages;
 use crate::spec::translate::{PodPaths, host_ports, identity, pod_spec};
 use crate::storage::atomic;
 use crate::storage::files;
@@ -36,6 +39,7 @@ pub async fn sandbox(
 ) -> Result<(RuntimePod, Option<Ipv4Addr>), SandboxError> {
     let fail = |why: String| ("FailedCreatePodSandBox", format!("Failed to create pod sandbox: {why}"));
     pod.spec.as_ref().map_or(Ok(()), admit::unsupported).map_err(fail)?;
+    has_handler(ctx, pod).await.map_err(fail)?;
     let level = ctx.now();
     let places = volumes::places(pod, ctx.places(&paths.volumes(), &level))
         .map_err(|why| ("FailedMount", format!("MountVolume.SetUp failed: {why}")))?;
@@ -43,6 +47,7 @@ pub async fn sandbox(
     let kernel_name = files::kernel_hostname(pod, &hostname, &ctx.config.cluster_domain).map_err(fail)?;
     let mut spec = pod_spec(pod, &kernel_name, &places, ctx.config.pod_pids_max, lease::is_needed(pod, &level));
     spec.user_ranges = admit::has_own_users(pod).then(|| ctx.config.user_ranges.clone());
+    spec.resources.huge_pages = huge_pages::limits(pod, None, ctx.deps.runtime.huge_pages());
     let host_network = spec.host_network;
     let made = ctx.deps.runtime.create_pod(spec).await.map_err(|error| fail(error.to_string()))?;
     if host_network {
@@ -56,6 +61,18 @@ pub async fn sandbox(
             Err(fail(format!("attach the pod to the network: {error}")))
         }
     }
+}
+
+/// Whether this node's runtime is what the pod's RuntimeClass asks for.
+async fn has_handler(ctx: &Context, pod: &Pod) -> Result<(), String> {
+    let class = pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.clone());
+    let Some(class) = class.filter(|class| !class.is_empty()) else { return Ok(()) };
+    let handler = ctx.deps.classes.handler(class).await?;
+    if HANDLERS.contains(&handler.as_str()) {
+        return Ok(());
+    }
+    let known = HANDLERS.join(", ");
+    Err(format!("failed to get sandbox runtime: no runtime for {handler:?} is configured; there are {known}"))
 }
 
 /// Removes what a sandbox that was given up half made has left, so that it can be made anew.
@@ -97,7 +114,7 @@ pub async fn files(
     first: bool,
 ) -> Result<u64, String> {
     // An agent that has just begun finds its pods before it hears what they read. The level ends with the agent.
-    let _ = ctx.desired.clone().wait_for(|level| level.synced).await;
+    let _ = ctx.desired.clone().wait_for(|level| level.synced || is_static(pod)).await;
     let mut tokens = BTreeMap::new();
     let mut renew_ms = u64::MAX;
     for request in volumes::token_requests(pod) {

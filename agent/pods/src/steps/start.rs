@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
-use skiff_runtime::Pod as RuntimePod;
 use skiff_runtime::image::ImageName;
+use skiff_runtime::{ContainerSpec, Pod as RuntimePod};
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
@@ -17,6 +17,7 @@ use crate::spec::admit;
 use crate::spec::env::environment;
 use crate::spec::seccomp;
 use crate::spec::translate::{Parts, PodPaths, identity};
+use crate::steps::equip;
 use crate::storage::volumes::{self, Content, Place};
 use crate::traits::{EnsuredImage, PullPolicy};
 
@@ -180,8 +181,7 @@ impl Starter {
             node: config.capacity,
         };
         let mut spec = parts.spec().map_err(StartError::Config)?;
-        spec.security.seccomp_profile =
-            seccomp::load(&config.seccomp_dir, &self.pod, container).map_err(StartError::Unsupported)?;
+        self.equip(container, &mut spec).await?;
         spec.processes_of = self.processes_of.clone().map_err(StartError::Config)?;
         let failed = |message: String| StartError::Run { image_ref: image.image_ref.clone(), message };
         self.prepare_files(container, attempt).map_err(|error| failed(error.to_string()))?;
@@ -209,6 +209,15 @@ impl Starter {
             started.hook_failure = Some(why);
         }
         Ok(started)
+    }
+
+    /// Adds what comes from the node.
+    async fn equip(&self, container: &Container, spec: &mut ContainerSpec) -> Result<(), StartError> {
+        spec.security.seccomp_profile =
+            seccomp::load(&self.ctx.config.seccomp_dir, &self.pod, container).map_err(StartError::Unsupported)?;
+        equip::confine(&self.ctx, &self.pod, &self.made, container, spec).map_err(StartError::Unsupported)?;
+        let given = self.cancel.run_until_cancelled(equip::devices(&self.ctx, &self.pod, container, spec)).await;
+        given.ok_or(StartError::Cancelled)?.map_err(StartError::Config)
     }
 
     /// A pod that must never run twice waits here until this node may run it, and is still to.

@@ -122,7 +122,7 @@ fn place(pod: &Pod, volume: &Volume, at: Places<'_>) -> Result<Place, String> {
         return claimed(volume, claim, at);
     }
     let path = at.own.join(&volume.name);
-    let memory = |size_bytes: u64, mode: u32| Some(Tmpfs { path: path.clone(), size_bytes, mode });
+    let memory = |size_bytes: u64, mode: u32| Some(Tmpfs { path: path.clone(), size_bytes, mode, page_bytes: 0 });
     let (tmpfs, content) = if let Some(source) = &volume.empty_dir {
         let limit = source
             .size_limit
@@ -132,9 +132,13 @@ fn place(pod: &Pod, volume: &Volume, at: Places<'_>) -> Result<Place, String> {
         match source.medium.as_deref() {
             Some("Memory") => (memory(limit, 0o1777), Content::Empty),
             None | Some("") => (None, Content::Empty),
+            Some(medium) if medium.starts_with("HugePages") => {
+                let page_bytes = crate::spec::huge_pages::of_medium(pod, medium)?;
+                (memory(limit, 0o1777).map(|tmpfs| Tmpfs { page_bytes, ..tmpfs }), Content::Empty)
+            }
             Some(other) => {
                 return Err(format!(
-                    "the volume {:?} wants the medium {other}; this node has its disk and Memory",
+                    "the volume {:?} wants the medium {other}; this node has its disk, Memory and HugePages",
                     volume.name
                 ));
             }

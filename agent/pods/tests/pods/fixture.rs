@@ -13,8 +13,8 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
 use skiff_pods::{
-    Desired, HostPort, Lease, LogRange, LogRequest, NodeCapacity, PodEvent, PodIdentity, PodNetwork, Pods, PodsConfig,
-    PodsDeps, PressureConfig, RegistryImages, Report, TokenRequest, TokenSource,
+    Bounds, Desired, HostPort, Lease, LogRange, LogRequest, NodeCapacity, PodEvent, PodIdentity, PodNetwork, Pods,
+    PodsConfig, PodsDeps, PressureConfig, RegistryImages, Report, RuntimeClasses, TokenRequest, TokenSource,
 };
 use skiff_runtime::{ImageBuilder, ImageConfig, ImageStore, Runtime, RuntimeConfig, boottime_ms};
 use tokio::sync::{mpsc, watch};
@@ -32,8 +32,8 @@ pub struct Node {
     pub desired: watch::Sender<Arc<Desired>>,
     pub news: Arc<Mutex<News>>,
     changed: watch::Receiver<u64>,
-    config: PodsConfig,
-    deps: PodsDeps,
+    pub config: PodsConfig,
+    pub deps: PodsDeps,
     reports: mpsc::Sender<Report>,
 }
 
@@ -63,6 +63,15 @@ impl PodNetwork for Loopback {
 
     fn detach(&self, _: String) -> BoxFuture<'static, Result<(), String>> {
         async { Ok(()) }.boxed()
+    }
+}
+
+/// Every class is called as its handler.
+struct Classes;
+
+impl RuntimeClasses for Classes {
+    fn handler(&self, class: String) -> BoxFuture<'static, Result<String, String>> {
+        async { Ok(class) }.boxed()
     }
 }
 
@@ -114,12 +123,15 @@ impl Node {
             cluster_domain: "cluster.local".into(),
             capacity: NodeCapacity { cpu_millis: 2000, memory_bytes: 4 << 30, ephemeral_storage_bytes: 0 },
             pod_pids_max: 200,
+            bounds: Bounds { log_bytes: 10 << 20, log_files: 5, memory_throttling: None },
             allowed_unsafe_sysctls: vec!["kernel.*".into()],
             pressure: PressureConfig::none(),
         };
         let images = Arc::new(RegistryImages::new(runtime.images().clone()));
         let deps = PodsDeps {
             runtime: runtime.clone(),
+            classes: Arc::new(Classes),
+            devices: skiff_devices::Devices::open(dir.join("devices.json"), String::new()),
             network: Arc::new(Loopback::default()),
             tokens: Arc::new(Tokens),
             images,
@@ -197,6 +209,13 @@ impl Node {
 
     pub async fn until_ready(&self, name: &str) -> Result<(), Failed> {
         self.until(&format!("{name} is ready"), |news| news.statuses.get(name).is_some_and(ready)).await
+    }
+
+    pub async fn until_event(&self, name: &str, reason: &str) -> Result<(), Failed> {
+        self.until(&format!("{reason} of {name}"), |news| {
+            news.events.iter().any(|event| event.name == name && event.reason == reason)
+        })
+        .await
     }
 
     pub fn status(&self, name: &str) -> PodStatus {

@@ -2,9 +2,12 @@
 
 mod changes;
 mod fixture;
+mod given;
+mod hostile;
 mod idle;
 mod kept;
 mod life;
+mod losses;
 mod mounts;
 mod refused;
 mod restarts;
@@ -24,6 +27,9 @@ fn main() {
         changes::TESTS,
         kept::TESTS,
         idle::TESTS,
+        given::TESTS,
+        hostile::TESTS,
+        losses::TESTS,
         mounts::TESTS,
         refused::TESTS,
         restarts::TESTS,

@@ -1,5 +1,6 @@
 //! RuntimeClass: what runs containers. Rules: Kubernetes documentation, "Runtime Class".
 
+use crate::handlers::HANDLERS;
 use crate::kinds::prelude::*;
 use crate::meta::names;
 use crate::validate::check::{Path, invalid_all, list, some};
@@ -31,12 +32,12 @@ impl Rules for RuntimeClass {
         vec![text(obj, &["handler"]), age(obj, now)]
     }
 
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, _object: &Value) {
-        warnings::idle::on_own_path(
-            out,
-            subresource,
-            "nodes have no handlers yet, and start no pod that names a RuntimeClass",
-        );
+    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
+        let handler = validate::check::text(object, "handler");
+        if !handler.is_empty() && !HANDLERS.contains(&handler) {
+            let why = format!("nodes have the handlers {} only, and start no pod of this class", HANDLERS.join(", "));
+            warnings::idle::on_own_path(out, subresource, &why);
+        }
     }
 }
 

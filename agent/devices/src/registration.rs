@@ -1,0 +1,87 @@
+//! The one call that plugins make, answered in as little HTTP/2 as that takes (RFC 9113).
+//!
+//! Plugins name the socket's path as the `:authority` of their request. That is no host name, and our HTTP/2 library refuses it before anybody could look. With a
+//! single call to answer, no header needs to be read at all.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use prost::Message;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::UnixStream;
+
+use crate::pb::RegisterRequest;
+
+const PREFACE_BYTES: usize = 24;
+/// Of one connection: its first window, which is never widened. A request has a hundred.
+const BYTES_MAX: usize = 65_535;
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const END_STREAM: u8 = 1;
+const ACK: u8 = 1;
+const END_HEADERS: u8 = 4;
+
+/// Answers until the connection ends; `register` gets each request that is in order.
+pub async fn answer(socket: UnixStream, register: impl Fn(RegisterRequest)) -> io::Result<()> {
+    let (from, mut to) = socket.into_split();
+    let mut from = BufReader::new(from).take(BYTES_MAX as u64);
+    to.write_all(&frame(SETTINGS, 0, 0, &[])).await?;
+    from.read_exact(&mut [0; PREFACE_BYTES]).await?;
+    let mut bodies: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
+    loop {
+        let (head, flags, stream) = (from.read_u32().await?, from.read_u8().await?, from.read_u32().await?);
+        let (kind, mut payload) = (head as u8, vec![0; BYTES_MAX.min(head as usize >> 8)]);
+        from.read_exact(&mut payload).await?;
+        match kind {
+            SETTINGS if flags & ACK == 0 => to.write_all(&frame(SETTINGS, ACK, 0, &[])).await?,
+            PING if flags & ACK == 0 => to.write_all(&frame(PING, ACK, 0, &payload)).await?,
+            DATA if flags & END_STREAM == 0 => bodies.entry(stream).or_default().extend(payload),
+            DATA => {
+                let body = [bodies.remove(&stream).unwrap_or_default(), payload].concat();
+                to.write_all(&response(stream, request(&body).map(&register))).await?;
+            }
+            _ => {}
+        }
+    }
+}
+
+/// A gRPC message follows five bytes that say how long it is.
+fn request(body: &[u8]) -> Result<RegisterRequest, &'static str> {
+    let request =
+        body.get(5..).and_then(|bytes| RegisterRequest::decode(bytes).ok()).ok_or("this is no RegisterRequest")?;
+    let is_word = |text: &str, most: usize| {
+        let ends_well = text.trim_matches(['-', '_', '.']) == text && (1..=most).contains(&text.len());
+        ends_well && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
+    };
+    let (domain, name) = request.resource_name.split_once('/').unwrap_or_default();
+    if request.version != "v1beta1" {
+        Err("this node speaks the version v1beta1 only")
+    } else if !is_word(domain, 253) || !is_word(name, 63) || domain.ends_with("kubernetes.io") {
+        Err("the resource must be called DOMAIN/NAME, with a domain of its vendor's")
+    } else if request.endpoint.is_empty() || request.endpoint.contains('/') {
+        Err("the endpoint must be the name of a socket beside kubelet.sock")
+    } else {
+        Ok(request)
+    }
+}
+
+fn response(stream: u32, result: Result<(), &str>) -> Vec<u8> {
+    // Literals of less than 127 bytes that no table keeps (RFC 7541, 6.2.2).
+    let headers = |flags: u8, fields: &[(&str, &str)]| {
+        let field = |(name, value): &(&str, &str)| {
+            [&[0, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
+        };
+        frame(HEADERS, END_HEADERS | flags, stream, &fields.iter().flat_map(field).collect::<Vec<u8>>())
+    };
+    let head = headers(0, &[(":status", "200"), ("content-type", "application/grpc")]);
+    match result {
+        Ok(()) => [head, frame(DATA, 0, stream, &[0; 5]), headers(END_STREAM, &[("grpc-status", "0")])].concat(),
+        Err(why) => [head, headers(END_STREAM, &[("grpc-status", "3"), ("grpc-message", why)])].concat(),
+    }
+}
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}

@@ -1,0 +1,107 @@
+//! Soft thresholds: the node says at once that it is under pressure, but evicts only when that has lasted, and lets the pod end in order.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use jiff::SignedDuration;
+
+use crate::pressure::signals::Signal;
+use crate::pressure::thresholds::{Shortage, Thresholds};
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Soft {
+    pub thresholds: Thresholds,
+    pub periods: GracePeriods,
+    /// The most of its own grace period that a pod gets.
+    pub pod_grace_seconds: u64,
+}
+
+/// How long each threshold must have been passed: `memory.available=1m30s`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GracePeriods(BTreeMap<Signal, Duration>);
+
+/// Since when each is passed, without a break.
+#[derive(Debug, Default)]
+pub struct Lasting(BTreeMap<Signal, u64>);
+
+impl Default for Soft {
+    fn default() -> Soft {
+        Soft { thresholds: Thresholds::none(), periods: GracePeriods::default(), pod_grace_seconds: 0 }
+    }
+}
+
+impl Soft {
+    /// A signal that has a threshold and no period.
+    pub fn without_period(&self) -> Option<&'static str> {
+        self.thresholds
+            .texts()
+            .map(|(name, _)| name)
+            .find(|name| self.periods.0.keys().all(|signal| signal.name() != *name))
+    }
+}
+
+impl Lasting {
+    /// Which of the shortages of this moment have lasted long enough.
+    pub fn follow(&mut self, short: &[Shortage], periods: &GracePeriods, now_ms: u64) -> Vec<Signal> {
+        self.0 = short.iter().map(|one| (one.signal, self.0.get(&one.signal).copied().unwrap_or(now_ms))).collect();
+        let lasted =
+            |signal| self.0.get(signal).map(|since_ms| Duration::from_millis(now_ms.saturating_sub(*since_ms)));
+        periods
+            .0
+            .iter()
+            .filter(|(signal, period)| lasted(*signal) >= Some(**period))
+            .map(|(signal, _)| *signal)
+            .collect()
+    }
+}
+
+impl fmt::Display for GracePeriods {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let all: Vec<_> =
+            self.0.iter().map(|(signal, period)| format!("{}={}ms", signal.name(), period.as_millis())).collect();
+        f.write_str(&all.join(","))
+    }
+}
+
+impl FromStr for GracePeriods {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<GracePeriods, String> {
+        let read = |part: &str| {
+            let (name, period) = part.split_once('=')?;
+            let signal = Signal::ALL.into_iter().find(|signal| signal.name() == name)?;
+            Some((signal, Duration::try_from(period.parse::<SignedDuration>().ok()?).ok()?))
+        };
+        let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
+        let all = parts.map(|part| {
+            read(part).ok_or_else(|| format!("{part:?} is not SIGNAL=DURATION, as in memory.available=90s"))
+        });
+        all.collect::<Result<_, _>>().map(GracePeriods)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_break_begins_the_period_anew() {
+        let (mut lasting, periods) = (Lasting::default(), "memory.available=1m30s".parse().unwrap());
+        let mut check = |second: u64, is_short: bool, expect: bool| {
+            let short = is_short.then_some(Shortage { signal: Signal::Memory, threshold: 2, available: 1 });
+            assert_eq!(
+                lasting.follow(short.as_slice(), &periods, second * 1000) == [Signal::Memory],
+                expect,
+                "{second}"
+            );
+        };
+        check(0, true, false);
+        check(80, false, false);
+        check(100, true, false);
+        check(189, true, false);
+        check(190, true, true);
+        check(191, false, false);
+    }
+}

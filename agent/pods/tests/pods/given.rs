@@ -1,0 +1,107 @@
+//! What a pod's object asks for, as its programs and the kernel see it: weights, names, namespaces, device files, last words.
+
+use libtest_mimic::Failed;
+use serde_json::{Value, json};
+use skiff_runtime::cgroup::Cgroup;
+use skiff_runtime::{ContainerSpec, Device, PodSpec};
+
+use super::fixture::{IMAGE, Node, Test, equal, once, script, with};
+
+pub const TESTS: &[Test] = &[
+    ("given::classes_weigh_what_their_pods_do", classes_weigh_what_their_pods_do),
+    ("given::what_programs_see", what_programs_see),
+    ("given::devices_open_as_they_were_given", devices_open_as_they_were_given),
+];
+
+/// The group above a pod's has this name and weight, the latter as version 1 and as version 2 say it.
+fn class(node: &Node, pod: &str, name: &str, weights: [&str; 2]) -> Result<(), Failed> {
+    let record = std::fs::read(node.runtime.pod_dir(&format!("uid-{pod}")).join("pod.json"))?;
+    let group: Cgroup = serde_json::from_value(serde_json::from_slice::<Value>(&record)?["cgroup"].take())?;
+    let (above, version) = (group.dirs[0].1.parent().ok_or("no group")?, usize::from(group.unified));
+    let weight = std::fs::read_to_string(above.join(["cpu.shares", "cpu.weight"][version]))?;
+    equal((above.ends_with(name), weight.trim()), (true, weights[version]))
+}
+
+fn classes_weigh_what_their_pods_do() -> Result<(), Failed> {
+    with(async |node| {
+        let half = json!({"requests": {"cpu": "500m"}});
+        for (name, resources, more) in [
+            ("a", half.clone(), json!({})),
+            ("b", half, json!({"runtimeClassName": "runc", "overhead": {"cpu": "250m"}})),
+            ("sure", json!({"limits": {"cpu": "500m", "memory": "64Mi"}}), json!({})),
+            ("x", json!({}), json!({})),
+            ("y", json!({}), json!({})),
+        ] {
+            node.apply(name, once(&[script("c", "sleep 1000", json!({"resources": resources}))], more));
+            node.until_ready(name).await?;
+        }
+        class(node, "x", "besteffort", ["2", "1"])?;
+        class(node, "a", "burstable", ["1280", "49"])?;
+        node.change(|desired| desired.pods.remove(&("default".into(), "b".into())));
+        node.until("b is gone", |news| !news.gone.is_empty()).await?;
+        class(node, "a", "burstable", ["512", "20"])
+    })
+}
+
+fn what_programs_see() -> Result<(), Failed> {
+    with(async |node| {
+        let check = async |name: &str, spec: Value, own: Value, text: &str, expect: &str| -> Result<(), Failed> {
+            node.apply(name, once(&[script("c", text, own)], spec));
+            node.until_phase(name, "Succeeded").await?;
+            let log = node.log(name, "c", false).await?.split_whitespace().collect::<Vec<_>>().join(" ");
+            if log.contains(expect) { Ok(()) } else { Err(format!("{name} says {log:?}, not {expect:?}").into()) }
+        };
+        let aliases = json!({"hostAliases": [{"ip": "192.0.2.7", "hostnames": ["a", "b"]}]});
+        check("aliases", aliases, json!({}), "cat /etc/hosts", "192.0.2.7 a b").await?;
+        let full = json!({"hostname": "h", "subdomain": "s", "setHostnameAsFQDN": true});
+        check("full", full, json!({}), "cat /proc/sys/kernel/hostname", "h.s.default.svc.cluster.local").await?;
+        let dns = json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["192.0.2.53"]}});
+        check("dns", dns, json!({}), "cat /etc/resolv.conf", "nameserver 192.0.2.53").await?;
+        for (field, kind) in [("hostIPC", "ipc"), ("hostPID", "pid")] {
+            let file = format!("/proc/self/ns/{kind}");
+            check(
+                kind,
+                json!({field: true}),
+                json!({}),
+                &format!("readlink {file}"),
+                &std::fs::read_link(&file)?.to_string_lossy(),
+            )
+            .await?;
+        }
+        // Who may make no device files has none that work.
+        let root = "while read _ at _ how _; do case $at,$how in /,*nodev*) echo inert;; /,*) echo live;; esac; done </proc/mounts";
+        check("makes", json!({}), json!({}), root, "live").await?;
+        check("drops", json!({}), json!({"securityContext": {"capabilities": {"drop": ["MKNOD"]}}}), root, "inert")
+            .await?;
+
+        let fallback = json!({"terminationMessagePolicy": "FallbackToLogsOnError"});
+        node.apply("words", once(&[script("c", "echo alas; exit 1", fallback)], json!({})));
+        node.apply(
+            "pages",
+            once(&[script("c", "true", json!({"resources": {"limits": {"hugepages-2Mi": "1Pi"}}}))], json!({})),
+        );
+        node.until_event("pages", "OutOfhugepages-2Mi").await?;
+        node.until_phase("words", "Failed").await?;
+        equal(json!(node.status("words")).to_string().contains("\"message\":\"alas"), true)
+    })
+}
+
+fn devices_open_as_they_were_given() -> Result<(), Failed> {
+    with(async |node| {
+        let made = node.runtime.create_pod(PodSpec { id: "p".into(), ..PodSpec::default() }).await?;
+        for (write, text) in [(true, "true >/dev/given"), (false, "[ -c /dev/given ] && ! true >/dev/given")] {
+            let devices = vec![Device { source: "/dev/kmsg".into(), target: "/dev/given".into(), read: !write, write }];
+            let (id, args) = (write.to_string(), ["sh", "-c", text].map(String::from).to_vec());
+            made.start_container(ContainerSpec {
+                id: id.clone(),
+                image: IMAGE.into(),
+                args,
+                devices,
+                ..ContainerSpec::default()
+            })
+            .await?;
+            equal((text, made.wait_exit(&id).await?.exit_code), (text, 0))?;
+        }
+        Ok(made.delete().await?)
+    })
+}

@@ -1,0 +1,75 @@
+//! Programs that take what they can get: each is held, and named in an event, and their neighbour notices nothing.
+
+use libtest_mimic::Failed;
+use serde_json::json;
+use skiff_pods::Soft;
+
+use super::fixture::{Test, equal, once, ready, script, with};
+
+pub const TESTS: &[Test] = &[
+    ("hostile::held_and_named", held_and_named),
+    ("hostile::a_lasting_shortage_evicts_in_order", a_lasting_shortage_evicts_in_order),
+];
+
+fn held_and_named() -> Result<(), Failed> {
+    with(async |node| {
+        node.stop_agent();
+        (node.config.bounds.log_bytes, node.config.bounds.log_files, node.config.pod_pids_max) = (1 << 20, 3, 30);
+        node.start_agent().await?;
+        let limits = json!({"resources": {"limits": {"memory": "32Mi", "cpu": "200m"}}});
+        let pod = |text: &str| once(&[script("c", text, limits.clone())], json!({"terminationGracePeriodSeconds": 1}));
+        let deaf = "trap '' TERM; exec sleep 1000";
+        node.apply("calm", pod("exec sleep 1000"));
+        let sidecar = script("beside", deaf, json!({"restartPolicy": "Always"}));
+        node.apply(
+            "deaf",
+            once(
+                &[script("c", deaf, json!({}))],
+                json!({"initContainers": [sidecar], "terminationGracePeriodSeconds": 3}),
+            ),
+        );
+        let cases = [
+            ("bomb", "b() { b | b & }; b 2>/dev/null; exec sleep 1000", "ProcessLimit"),
+            ("zombies", "(while (true &); do :; done) & exec sleep 1000", "ProcessLimit"),
+            ("hog", "x=aaaaaaaaaaaaaaaa; while :; do x=$x$x; done", "OOMKilled"),
+            ("flood", "head -c 8000000 /dev/zero; exec sleep 1000", "LogFlood"),
+        ];
+        cases.iter().for_each(|(name, text, _)| node.apply(name, pod(text)));
+        for (name, _, reason) in cases {
+            node.until_event(name, reason).await?;
+        }
+        let files: Vec<_> = std::fs::read_dir(node.dir.join("logs/default_flood_uid-flood/c"))?
+            .flatten()
+            .flat_map(|file| file.metadata())
+            .collect();
+        equal(files.len() <= 3 && files.iter().all(|file| file.len() <= 1 << 20), true)?;
+        node.until_ready("deaf").await?;
+        for name in ["deaf", "bomb", "zombies", "hog", "flood"] {
+            node.change(|desired| desired.pods.remove(&("default".into(), name.into())));
+        }
+        node.until_event("deaf", "ExceededGracePeriod").await?;
+        node.until("all are gone", |news| news.gone.len() == 5).await?;
+        // The pod's grace was used up when the sidecar's turn came.
+        node.happened("ExceededGracePeriod", "beside did not end within 2s")?;
+        equal(ready(&node.status("calm")), true)?;
+        equal(node.news.lock().unwrap().events.iter().any(|event| event.name == "calm" && event.warning), false)
+    })
+}
+
+fn a_lasting_shortage_evicts_in_order() -> Result<(), Failed> {
+    with(async |node| {
+        // It needs longer to end than a hard threshold would give it.
+        let slow = script("c", "trap 'sleep 2; echo saved; exit 0' TERM; echo up; sleep 1000 & wait", json!({}));
+        node.apply("slow", once(&[slow], json!({"terminationGracePeriodSeconds": 1000})));
+        node.until_ready("slow").await?;
+        node.until_log("slow", "c", "up\n").await?;
+        node.stop_agent();
+        let (thresholds, periods) = ("memory.available<100Ti".parse()?, "memory.available=1s".parse()?);
+        node.config.pressure.eviction_soft = Soft { thresholds, periods, pod_grace_seconds: 25 };
+        node.start_agent().await?;
+        node.until_phase("slow", "Failed").await?;
+        node.happened("NodeHasInsufficientMemory", "")?;
+        equal(node.status("slow").reason.as_deref(), Some("Evicted"))?;
+        equal(node.log("slow", "c", false).await?.as_str(), "up\nsaved\n")
+    })
+}

@@ -1,0 +1,126 @@
+//! One node with a disk, pods and devices of its own: used, killed at any instant, cut off from power, and shut down.
+
+mod devices;
+mod own;
+mod survival;
+
+use crate::busybox;
+use crate::local::{Local, SKIFF, block_on, wait_until};
+use crate::pods::PODS;
+use anyhow::{Context as _, ensure};
+use serde_json::{Value, json};
+use skiff::commands::cluster::Cluster;
+use skiff_local::NodeSpec;
+use std::path::PathBuf;
+
+const NAME: &str = "a2";
+const NODE: &str = "/api/v1/nodes/a2";
+
+struct Node {
+    cluster: Cluster,
+    local: Local,
+}
+
+pub fn all() -> anyhow::Result<()> {
+    let local = Local::up("node", 1, 1)?;
+    busybox::image(&local)?;
+    let node = Node { cluster: local.cluster()?, local };
+    let run = || {
+        node.join()?;
+        // First, while all that the node wrote as it joined is still on its way to the disk.
+        survival::power_cuts(&node).context("power cuts")?;
+        survival::kills(&node).context("kills")?;
+        devices::plugin(&node).context("devices")?;
+        own::classes(&node).context("runtime classes")?;
+        own::statics(&node).context("static pods")?;
+        own::shutdown(&node).context("shutdown")
+    };
+    run().map_err(|error| anyhow::anyhow!("{error:#}\nThe agent said:\n{}", node.read("a2.log")))
+}
+
+impl Node {
+    /// Its data lie on a disk in a file. That is mounted in a namespace which a sleeper holds, the "machine", and anew when there is none.
+    fn join(&self) -> anyhow::Result<()> {
+        for dir in ["data", "manifests", "out"] {
+            std::fs::create_dir(self.path(dir))?;
+        }
+        let made = std::process::Command::new("mkfs.ext4").arg("-q").arg(self.path("disk")).arg("64M").output()?;
+        ensure!(made.status.success(), "mkfs.ext4: {made:?}");
+        let script = r#"cd "$0"
+            [ -e machine ] || unshare --mount sh -ec 'mount -o loop disk data; sleep 9999 & echo $! >machine'
+            exec nsenter --mount --target "$(cat machine)" "$@""#;
+        let (host, dir) = (&self.cluster.host, self.local.dir());
+        let mut argv = ["sh", "-ec", script, dir, SKIFF, "agent", "--node-name", NAME, "--eviction-hard="]
+            .map(String::from)
+            .to_vec();
+        argv.extend([
+            format!("--server={}:6443", host.address("s1")?),
+            format!("--node-ip={}", host.address(NAME)?),
+            format!("--cgroup={}", host.cgroup(NAME)),
+            format!("--data-dir={dir}/data"),
+            format!("--pod-manifest-path={dir}/manifests"),
+            format!("--device-plugin-dir={dir}/plugins"),
+        ]);
+        let env = [("SKIFF_TOKEN".to_owned(), self.local.run(&["token", "create"])?.trim().to_owned())].into();
+        host.spawn(NodeSpec { name: NAME.into(), argv, env, log: self.path("a2.log") })?;
+        self.says(NODE, "KubeletReady")
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.local.dir.join(name)
+    }
+
+    fn read(&self, name: &str) -> String {
+        std::fs::read_to_string(self.path(name)).unwrap_or_default()
+    }
+
+    fn machine(&self) -> anyhow::Result<i32> {
+        self.cluster.host.outer_pid(self.read("machine").trim().parse()?)
+    }
+
+    /// The data directory, from outside.
+    fn data(&self) -> anyhow::Result<PathBuf> {
+        Ok(format!("/proc/{}/root{}/data", self.machine()?, self.local.dir()).into())
+    }
+
+    /// A pod of this node that stays when the node is silent. It has the folder `out` at `/out`, and runs once.
+    fn pod(&self, name: &str, script: &str) -> Value {
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
+            "nodeName": NAME, "restartPolicy": "Never", "terminationGracePeriodSeconds": 0, "tolerations": [{"operator": "Exists"}],
+            "volumes": [{"name": "out", "hostPath": {"path": self.path("out")}}],
+            "containers": [{"name": "c", "image": busybox::IMAGE, "command": ["sh", "-c", script],
+                "volumeMounts": [{"name": "out", "mountPath": "/out"}]}]}})
+    }
+
+    fn create(&self, pod: &Value) -> anyhow::Result<()> {
+        block_on(self.cluster.api.post(PODS, pod)).map(drop)
+    }
+
+    fn delete(&self, path: &str) -> anyhow::Result<()> {
+        block_on(self.cluster.api.delete(path, &json!({}))).map(drop)
+    }
+
+    fn until(&self, path: &str, good: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
+        let mut last = Value::Null;
+        let waited = wait_until(&format!("{path} is as it should be"), || {
+            last = block_on(self.cluster.api.get(path))?;
+            Ok(good(&last))
+        });
+        waited.with_context(|| last.get("status").unwrap_or(&last).to_string())?;
+        Ok(last)
+    }
+
+    fn says(&self, path: &str, part: &str) -> anyhow::Result<()> {
+        self.until(path, |object| object.to_string().contains(part)).map(drop).with_context(|| format!("no {part:?}"))
+    }
+
+    fn phase(&self, name: &str, phase: &str) -> anyhow::Result<Value> {
+        self.until(&format!("{PODS}/{name}"), |pod| pod["status"]["phase"] == phase)
+    }
+
+    /// Waits until pods have written this, and no more, to a file of `/out`.
+    fn wrote(&self, file: &str, expect: &str) -> anyhow::Result<()> {
+        let has = || self.read(&format!("out/{file}"));
+        wait_until(&format!("{file} holds {expect:?}"), || Ok(has() == expect)).with_context(has)
+    }
+}

@@ -1,0 +1,154 @@
+//! An agent and helpers that are killed while pods come and go, and a machine without power: no container is lost or runs twice, and nothing stays behind.
+
+use super::{NAME, Node};
+use crate::local::wait_until;
+use crate::pods::PODS;
+use anyhow::{Context as _, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::Value;
+use skiff_runtime::cgroup::Cgroup;
+use std::os::fd::AsRawFd as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Stops ext4 dead: what it has not written is lost. Its argument says whether the journal is written first (1), so that files are there and empty, or not even that (2).
+const EXT4_IOC_SHUTDOWN: libc::c_ulong = 0x8004_587d;
+
+fn below(dir: &Path) -> Vec<PathBuf> {
+    std::fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
+        .filter(|path| path.is_dir())
+        .collect()
+}
+
+/// Those whose directory's path holds `part`.
+fn helpers(node: &Node, part: &str) -> Vec<Pid> {
+    let begin = format!("skiff-pod\0{}/data/", node.local.dir());
+    let is_one = |dir: &PathBuf| {
+        std::fs::read_to_string(dir.join("cmdline")).is_ok_and(|its| its.starts_with(&begin) && its.contains(part))
+    };
+    below(Path::new("/proc"))
+        .into_iter()
+        .filter(is_one)
+        .filter_map(|dir| dir.file_name()?.to_str()?.parse().ok())
+        .map(Pid::from_raw)
+        .collect()
+}
+
+fn groups(node: &Node) -> anyhow::Result<Vec<Cgroup>> {
+    Ok(serde_json::from_slice(&std::fs::read(node.data()?.join("agent/run/cgroup.json"))?)?)
+}
+
+fn end(pids: Vec<Pid>) {
+    for pid in pids {
+        let _ = kill(pid, Signal::SIGKILL);
+    }
+}
+
+/// How many programs of a [`lasting`] pod there are on this machine.
+fn instances(node: &Node, name: &str) -> usize {
+    let own = format!("OF={}/{name}\0", node.local.dir());
+    let is_one = |dir: &&PathBuf| std::fs::read_to_string(dir.join("environ")).is_ok_and(|its| its.contains(&own));
+    below(Path::new("/proc")).iter().filter(is_one).count()
+}
+
+/// Notes each start.
+fn lasting(node: &Node, name: &str, policy: &str) -> Value {
+    let script = format!("echo ran >>/out/{name}; export OF={}/{name}; exec /bin/sleep 9999", node.local.dir());
+    let mut pod = node.pod(name, &script);
+    pod["spec"]["restartPolicy"] = policy.into();
+    pod
+}
+
+pub fn power_cuts(node: &Node) -> anyhow::Result<()> {
+    for how in [1_u32, 2] {
+        let [always, once, gone] = ["always", "once", "gone"].map(|name| format!("{name}-{how}"));
+        for (name, policy) in [(&always, "Always"), (&once, "Never"), (&gone, "Always")] {
+            node.create(&lasting(node, name, policy))?;
+            node.phase(name, "Running")?;
+            node.wrote(name, "ran\n")?;
+        }
+        node.cluster.host.kill(NAME, Signal::SIGKILL)?;
+        let groups = groups(node)?;
+        let disk = std::fs::File::open(node.data()?)?;
+        ensure!(node.data()?.join("lost+found").exists(), "this is not the node's own disk");
+        // SAFETY: the call reads one word, which outlives it.
+        ensure!(unsafe { libc::ioctl(disk.as_raw_fd(), EXT4_IOC_SHUTDOWN, &how) } == 0, "the disk goes on");
+        drop(disk);
+        end([helpers(node, ""), vec![Pid::from_raw(node.machine()?)]].concat());
+        std::fs::remove_file(node.path("machine"))?;
+        let has_it = |device: &PathBuf| {
+            std::fs::read_to_string(device.join("loop/backing_file"))
+                .is_ok_and(|file| file.starts_with(node.local.dir()))
+        };
+        wait_until("the disk is let go", || Ok(!below(Path::new("/sys/block")).iter().any(has_it)))?;
+        // They would have gone with the kernel.
+        groups.iter().try_for_each(Cgroup::destroy)?;
+        node.delete(&format!("{PODS}/{gone}"))?;
+        node.cluster.host.restart(NAME)?;
+        node.wrote(&always, "ran\nran\n")?;
+        node.phase(&once, "Failed")?;
+        node.wrote(&once, "ran\n")?;
+        node.wrote(&gone, "ran\n")?;
+        nothing_stays(node)?;
+    }
+    Ok(())
+}
+
+/// The instants are chance; what is asked holds for every one.
+pub fn kills(node: &Node) -> anyhow::Result<()> {
+    let rounds = std::env::var("SKIFF_KILLS").map_or(Ok(6), |text| text.parse())?;
+    let some_time = || std::thread::sleep(Duration::from_micros(rand::random_range(0..40_000)));
+    for n in 0..rounds {
+        let [job, stays, hit] = ["job", "stays", "hit"].map(|name| format!("{name}-{n}"));
+        node.create(&node.pod(&job, &format!("echo ran >>/out/{job}")))?;
+        node.create(&lasting(node, &stays, "Never"))?;
+        if n > 0 {
+            node.delete(&format!("{PODS}/hit-{}", n - 1))?;
+        }
+        some_time();
+        node.cluster.host.restart(NAME)?;
+        node.phase(&job, "Succeeded")?;
+
+        node.create(&lasting(node, &hit, "Always"))?;
+        let uid = node.until(&format!("{PODS}/{hit}"), |_| true)?["metadata"]["uid"].take();
+        some_time();
+        end(helpers(node, uid.as_str().context("a uid")?));
+        wait_until("the pod has outlived its helper", || {
+            node.local.run(&["exec", &hit, "--", "true"]).map(|_| instances(node, &hit) == 1)
+        })?;
+    }
+    for n in 0..rounds {
+        node.phase(&format!("stays-{n}"), "Running")?;
+        node.wrote(&format!("stays-{n}"), "ran\n")?;
+        wait_until("it is there once", || Ok(instances(node, &format!("stays-{n}")) == 1))?;
+        node.wrote(&format!("job-{n}"), "ran\n")?;
+    }
+
+    node.delete(PODS)?;
+    some_time();
+    node.cluster.host.restart(NAME)?;
+    nothing_stays(node)
+}
+
+/// Deletes all pods. Namespaces and mounts go with helpers, addresses with links.
+fn nothing_stays(node: &Node) -> anyhow::Result<()> {
+    node.delete(PODS)?;
+    let (data, machine) = (node.data()?, node.machine()?);
+    wait_until("nothing is left of the pods", || {
+        let groups = groups(node)?;
+        let groups = groups.iter().flat_map(|group| &group.dirs).map(|(_, dir)| dir.join("besteffort"));
+        let left: Vec<_> = groups
+            .chain(["agent/pods", "agent/run/pods", "logs"].map(|dir| data.join(dir)))
+            .flat_map(|dir| below(&dir))
+            .collect();
+        ensure!(left.is_empty(), "{left:?}");
+        let routes = std::fs::read_to_string(format!("/proc/{machine}/net/route"))?;
+        ensure!(!routes.contains("FFFFFFFF"), "{routes}");
+        Ok(helpers(node, "").is_empty())
+    })
+}
