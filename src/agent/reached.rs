@@ -3,6 +3,7 @@
 //! A server that is cut off goes on with what it knew. An agent that has just begun knows nothing by itself, and would believe it, and open what was closed since.
 
 use anyhow::Context as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 fn file(dir: &Path) -> PathBuf {
@@ -16,10 +17,11 @@ pub fn read(dir: &Path) -> u64 {
 
 /// Keeps a revision in place of the last.
 pub fn keep(dir: &Path, revision: u64) -> anyhow::Result<()> {
-    let (file, fresh) = (file(dir), file(dir).with_extension("new"));
+    let file = file(dir);
+    // In place and always as long, which is whole as well: every new pod waits for this, and a rename would wait for the disk.
     let write = || {
-        skiff_runtime::private::write(&fresh, format!("{revision}\n").as_bytes())?;
-        std::fs::rename(&fresh, &file)
+        let kept = std::fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&file)?;
+        kept.write_all_at(format!("{revision:20}\n").as_bytes(), 0)
     };
     write().with_context(|| format!("writing how far this node was told into {}", file.display()))
 }

@@ -68,6 +68,15 @@ fn what_programs_see() -> Result<(), Failed> {
             )
             .await?;
         }
+        // A line that is no text, and is kept in several parts.
+        check(
+            "long",
+            json!({}),
+            json!({}),
+            "echo -n a; head -c 40000 /dev/zero; echo b",
+            &format!("a{}b", "\0".repeat(40_000)),
+        )
+        .await?;
         // Who may make no device files has none that work.
         let root = "while read _ at _ how _; do case $at,$how in /,*nodev*) echo inert;; /,*) echo live;; esac; done </proc/mounts";
         check("makes", json!({}), json!({}), root, "live").await?;
