@@ -100,7 +100,7 @@ async fn create(api: &Api, path: &str, numbers: Range<usize>, object: fn(usize) 
         }
         anyhow::Ok(())
     };
-    try_join_all((0..CLIENTS).map(&client)).await.map(drop)
+    try_join_all((0..CLIENTS).map(client)).await.map(drop)
 }
 
 /// Creates pods, and watches until all are Running.
