@@ -318,7 +318,7 @@ mod tests {
                     _ => tables.apply(&news, step, false),
                 }
                 if dice(10) == 0 {
-                    servers = vec![IpAddr::new(192, 0, 2, dice(5) as u8)];
+                    servers = vec![IpAddr::from([192, 0, 2, dice(5) as u8])];
                 }
                 // Levels may be left out.
                 if dice(3) == 0 {

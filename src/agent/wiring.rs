@@ -18,6 +18,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// A step of the network that failed is tried again after this.
 const RETRY: Duration = Duration::from_millis(500);
@@ -155,8 +156,9 @@ pub async fn follow(
             checks.follow(&derived.health);
             link.set_applied(now.desired.revision);
         }
-        if tables.changed().await.is_err() {
-            return;
+        tokio::select! {
+            () = tokio::time::sleep(RETRY), if in_force.lacks_routes => {}
+            changed = tables.changed() => if changed.is_err() { return },
         }
     }
 }
@@ -182,6 +184,7 @@ async fn announce(network: Network, mut wanted: watch::Receiver<BTreeSet<IpAddr>
 #[derive(Default)]
 struct InForce {
     peers: Option<Arc<Vec<Peer>>>,
+    lacks_routes: bool,
     rules: Option<ServiceState>,
     policies: Option<Policies>,
 }
@@ -203,11 +206,15 @@ impl InForce {
     /// Brings routes and rules in step; what did not change is not touched.
     async fn reach(&mut self, network: &Network, derived: &Derived) -> Result<(), ()> {
         if self.peers.as_ref() != Some(&derived.peers) {
-            if let Err(e) = network.set_nodes(derived.peers.to_vec()).await {
+            // One node's odd address holds up no Service.
+            let routed = network.set_nodes(derived.peers.to_vec()).await;
+            if let Err(e) = &routed
+                && !self.lacks_routes
+            {
                 tracing::warn!("routes to the other nodes could not be set, trying again: {e:#}");
-                return Err(());
             }
-            self.peers = Some(derived.peers.clone());
+            self.lacks_routes = routed.is_err();
+            self.peers = routed.is_ok().then(|| derived.peers.clone());
         }
         if self.rules.as_ref() != Some(&derived.rules) {
             if let Err(e) = network.set_services(derived.rules.clone()).await {

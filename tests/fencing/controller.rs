@@ -56,7 +56,7 @@ fn plan(state: &NodeLiveness, is_marked: bool) -> Plan {
             eviction_grace_ms: 0,
             event_ttl_seconds: 0,
             balancer_pool: Vec::new(),
-            cluster_cidr,
+            pod_ranges,
         },
         liveness: &Liveness([("n".into(), state.clone()), ("other".into(), NodeLiveness::Live)].into()),
         usage: &Default::default(),

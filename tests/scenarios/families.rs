@@ -51,6 +51,11 @@ fn cluster(families: &str, beginnings: &[&str]) -> anyhow::Result<()> {
     ];
     kubectl.will_say("get serviceaccount default", &["default"])?;
     kubectl.pipe("create -f -", &json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())?;
+    let mut greedy = items[2].clone();
+    (greedy["metadata"]["name"], greedy["spec"]["healthCheckNodePort"], greedy["spec"]["ports"]) =
+        ("greedy".into(), 22.into(), json!([{"port": 82}]));
+    let refusal = text(&kubectl.output("create -f -", &greedy.to_string())?.stderr);
+    ensure!(refusal.contains("not in the valid range"), "{refusal}");
     kubectl.run("wait --for=condition=Ready pods --all --timeout=60s")?;
     let of_pod = kubectl.run("get pod web -o jsonpath={.status.podIPs[*].ip}")?;
     let of_service = kubectl.run("get service web -o jsonpath={.spec.clusterIPs[*]}")?;

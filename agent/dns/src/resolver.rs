@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use hickory_proto::op::{Edns, Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
+use tokio::sync::Semaphore;
 
 use crate::answer::UDP_BYTES_MAX;
 use crate::cache::{Cache, Question};
@@ -15,6 +16,8 @@ use crate::upstream;
 
 /// For so long one that failed is asked last, and one that leads back here not at all.
 const SHUNNED_FOR: Duration = Duration::from_secs(30);
+/// At once; they are in no client's share.
+const PREFETCHES_MAX: usize = 16;
 
 /// A resolver, and the domain that it is asked for. Of several domains that hold a name, the longest decides.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,7 +61,8 @@ impl std::fmt::Display for Upstream {
 
 struct Trouble {
     since: Instant,
-    why: String,
+    /// None while it answers, if only that it knows nothing: that may be the fault of a name.
+    why: Option<String>,
     /// A name that only this resolver was told: if we are asked for it, it asks us.
     bait: Name,
     leads_back: bool,
@@ -68,31 +72,34 @@ struct Trouble {
 pub(crate) struct Resolver {
     upstreams: Vec<Upstream>,
     cache: Mutex<Cache>,
+    prefetches: Arc<Semaphore>,
     /// By the place in `upstreams`.
     troubles: Mutex<HashMap<usize, Trouble>>,
 }
 
 impl Resolver {
     pub fn new(upstreams: Vec<Upstream>) -> Arc<Resolver> {
-        Arc::new(Resolver { upstreams, cache: Mutex::default(), troubles: Mutex::default() })
+        Arc::new(Resolver {
+            upstreams,
+            cache: Mutex::default(),
+            prefetches: Semaphore::new(PREFETCHES_MAX).into(),
+            troubles: Mutex::default(),
+        })
     }
 
     /// What can be said without asking anybody.
     pub fn known(self: &Arc<Self>, question: &Question) -> Option<Message> {
         if let Some((at, trouble)) = self.troubles().iter_mut().find(|(_, trouble)| trouble.bait == question.name) {
-            (trouble.leads_back, trouble.why) = (true, "it asks cluster DNS in turn, which is a loop".into());
-            tracing::error!(
-                "the resolver {} is left out: {}; name another with --dns-upstream",
-                self.upstreams[*at].address,
-                trouble.why
-            );
+            let (address, why) = (self.upstreams[*at].address, "it asks cluster DNS in turn, which is a loop");
+            (trouble.leads_back, trouble.why) = (true, Some(why.into()));
+            tracing::error!("the resolver {address} is left out: {why}; name another with --dns-upstream");
             return Some(Message::query());
         }
         let (answer, ends_soon) =
             self.cache.lock().unwrap_or_else(PoisonError::into_inner).get(question, Instant::now())?;
-        if ends_soon {
+        if ends_soon && let Ok(turn) = self.prefetches.clone().try_acquire_owned() {
             let (resolver, question) = (self.clone(), question.clone());
-            tokio::spawn(async move { resolver.fetch(question).await });
+            tokio::spawn(async move { drop((resolver.fetch(question).await, turn)) });
         }
         Some(answer)
     }
@@ -104,14 +111,14 @@ impl Resolver {
                 Ok(answer)
                     if matches!(answer.metadata.response_code, ResponseCode::ServFail | ResponseCode::Refused) =>
                 {
-                    self.failed(at, format!("it answers \"{}\"", answer.metadata.response_code));
+                    self.failed(at, None);
                 }
                 Ok(answer) => {
                     self.troubles().retain(|of, trouble| *of != at || trouble.leads_back);
                     self.cache.lock().unwrap_or_else(PoisonError::into_inner).put(question, &answer, Instant::now());
                     return Some(answer);
                 }
-                Err(error) => self.failed(at, error.to_string()),
+                Err(error) => self.failed(at, Some(error.to_string())),
             }
         }
         None
@@ -121,7 +128,9 @@ impl Resolver {
     pub fn complaints(&self) -> Vec<String> {
         self.troubles()
             .iter()
-            .map(|(at, trouble)| format!("the resolver {} fails: {}", self.upstreams[*at].address, trouble.why))
+            .filter_map(|(at, trouble)| {
+                Some(format!("the resolver {} fails: {}", self.upstreams[*at].address, trouble.why.as_ref()?))
+            })
             .collect()
     }
 
@@ -133,19 +142,21 @@ impl Resolver {
         let is_asked =
             |at: &usize| fit(at) == Some(longest) && troubles.get(at).is_none_or(|trouble| !trouble.leads_back);
         let mut order: Vec<_> = all.filter(is_asked).collect();
-        order.sort_by_key(|at| troubles.contains_key(at));
+        order.sort_by_key(|at| troubles.get(at).is_some_and(|trouble| trouble.why.is_some()));
         order
     }
 
     /// A loop shows as failures first; only then is it looked for, so that an idle node asks nothing.
-    fn failed(&self, at: usize, why: String) {
+    fn failed(&self, at: usize, why: Option<String>) {
         let Upstream { domain, address } = self.upstreams[at].clone();
         let Ok(bait) = domain.prepend_label(format!("loop-{:016x}", rand::random::<u64>())) else { return };
-        self.troubles().entry(at).or_insert_with(|| {
+        let mut troubles = self.troubles();
+        let trouble = troubles.entry(at).or_insert_with(|| {
             let question = message(&Question::plain(&bait, RecordType::TXT));
             tokio::spawn(async move { upstream::ask(address, &question).await });
-            Trouble { since: Instant::now(), why, bait, leads_back: false }
+            Trouble { since: Instant::now(), why: None, bait, leads_back: false }
         });
+        trouble.why = trouble.why.take().or(why);
     }
 
     fn troubles(&self) -> MutexGuard<'_, HashMap<usize, Trouble>> {

@@ -79,7 +79,7 @@ fn elements<'a>(from: &'a Program, to: &'a Program) -> (Vec<&'a Element>, Vec<(&
 fn write(batch: &mut Batch, chain: &str, line: &Line) {
     match line {
         Line::Balance { endpoints, sticky } => {
-            if let Some(affinity) = sticky {
+            if let Some(affinity @ Affinity { seconds: 1.., .. }) = sticky {
                 sticky_rules(batch, chain, endpoints, affinity);
             }
             balance_rule(batch, chain, endpoints, sticky.is_some());

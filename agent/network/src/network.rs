@@ -158,6 +158,11 @@ impl Inner {
             ways: BTreeMap::new(),
             config,
         };
+        // An earlier version did not.
+        links
+            .iter()
+            .filter(|link| pods::labelled(link).is_some())
+            .try_for_each(|link| pods::hear_no_router(&link.name))?;
         inner.adopt_pods(&links, &routes);
         inner.adopt_ways(&routes)?;
         for stack in &mut inner.stacks {
@@ -304,14 +309,17 @@ impl Inner {
             // The other family's way to that node has lost what the two shared.
             self.ways.retain(|to, other| *other != way || !wanted.contains_key(to));
         }
+        // What one node says of itself must not cost the ways to the others.
+        let mut outcome = Ok(());
         for (to, way) in wanted {
             if self.ways.get(&to) != Some(&way) {
-                peers::open(&mut self.rt, &self.config, tunnel, to, way)
-                    .with_context(|| format!("open the way to {to}"))?;
-                self.ways.insert(to, way);
+                match peers::open(&mut self.rt, &self.config, tunnel, to, way) {
+                    Ok(()) => drop(self.ways.insert(to, way)),
+                    failed => outcome = failed.with_context(|| format!("open the way to {to}")),
+                }
             }
         }
-        Ok(())
+        outcome
     }
 
     fn trials(&self) -> Vec<Trial> {

@@ -53,7 +53,9 @@ fn way(overlay: Overlay, uplinks: &[Uplink], peer: &Peer, to: Cidr) -> Option<Wa
     {
         return Some(Way::Direct { node_ip, device: uplink.device });
     }
-    Some(Way::Tunnel { node_ip: address(uplinks.first()?)?, mac: tunnel_mac(*peer.pod_cidrs.first()?) })
+    // Each node's overlay listens in its first family only.
+    let node_ip = address(uplinks.first()?).filter(|ip| peer.node_ips.first() == Some(ip))?;
+    Some(Way::Tunnel { node_ip, mac: tunnel_mac(*peer.pod_cidrs.first()?) })
 }
 
 /// This node's pods of the same family as others.
@@ -150,9 +152,9 @@ mod tests {
         check(Overlay::Vxlan, own, ("172.31.0.2", four), "tunnel to 172.31.0.2");
         check(Overlay::Auto, own, ("172.31.0.2,fd31::2", both), "by 172.31.0.2, by fd31::2");
         check(Overlay::Auto, own, ("172.31.0.2", both), "by 172.31.0.2, tunnel to 172.31.0.2");
-        check(Overlay::Auto, "fd31::1", ("172.31.0.2,fd99::2", both), "tunnel to fd99::2, tunnel to fd99::2");
-        // No family in common; this node's own address; its own pods.
-        check(Overlay::Auto, "fd31::1", ("172.31.0.2", both), "");
+        check(Overlay::Auto, "fd31::1", ("fd99::2,172.31.0.2", both), "tunnel to fd99::2, tunnel to fd99::2");
+        // Another family first; this node's own address; its own pods.
+        check(Overlay::Auto, "fd31::1", ("172.31.0.2,fd99::2", both), "");
         check(Overlay::Auto, own, ("172.31.0.1", four), "");
         check(Overlay::Auto, own, ("172.31.0.9", "10.42.0.0/16"), "");
     }

@@ -87,10 +87,7 @@ pub fn connect(rt: &mut Rt, wire: &Wire<'_>) -> Result<u32> {
         || Error::new(format!("find the device {name} just made"), std::io::Error::from(std::io::ErrorKind::NotFound));
     let index = rt.link(&name)?.ok_or_else(gone)?.index;
     let finish = (|| {
-        // A pod that calls itself a router would get the node's own IPv6 traffic (CVE-2020-10749). A kernel without IPv6 has no such parameter.
-        let deaf =
-            netns::inside_file(wire.node, || netns::set_parameter(&format!("net/ipv6/conf/{name}/accept_ra"), "0"))?;
-        deaf.or_else(|error| if error.is_gone() { Ok(()) } else { Err(error) })?;
+        netns::inside_file(wire.node, || hear_no_router(&name))??;
         rt.set_up(index)?;
         wire.ips.iter().try_for_each(|ip| rt.add_neighbour(index, *ip, mac))?;
         wire.wishes.ingress_bandwidth.map_or(Ok(()), |bits| rt.set_rate(index, bits / 8))?;
@@ -101,6 +98,12 @@ pub fn connect(rt: &mut Rt, wire: &Wire<'_>) -> Result<u32> {
         return Err(error);
     }
     Ok(index)
+}
+
+/// A pod that calls itself a router would get the node's own IPv6 traffic (CVE-2020-10749). A kernel without IPv6 has no such parameter.
+pub fn hear_no_router(device: &str) -> Result<()> {
+    netns::set_parameter(&format!("net/ipv6/conf/{device}/accept_ra"), "0")
+        .or_else(|error| if error.is_gone() { Ok(()) } else { Err(error) })
 }
 
 /// The way to a pod at the end of its wire.

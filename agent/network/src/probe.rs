@@ -62,7 +62,7 @@ pub(crate) fn all(trials: &[Trial]) -> Vec<Passage> {
         let fault = match trial.way {
             Some(way) => fault(ask(trial, way), way, trial.mtu),
             None => Some(
-                "there is no route: the two have the same address, or none of the same family; see their --node-ip"
+                "there is no route: the two have the same address, or their first ones are not of the same family; see their --node-ip"
                     .into(),
             ),
         };

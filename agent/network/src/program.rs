@@ -86,7 +86,9 @@ impl Affinity {
 impl Line {
     /// The sets of clients that it needs.
     fn memories(&self) -> Vec<String> {
-        let Line::Balance { endpoints, sticky: Some(affinity) } = self else { return Vec::new() };
+        let Line::Balance { endpoints, sticky: Some(affinity @ Affinity { seconds: 1.., .. }) } = self else {
+            return Vec::new();
+        };
         endpoints.iter().map(|endpoint| affinity.clients(endpoint)).collect()
     }
 

@@ -17,6 +17,9 @@ use skiff_netlink::nft::Family;
 
 use crate::config::Protocol;
 
+/// Clients are remembered for services with so many endpoints times ports at most: each is a set in every node's kernel.
+const REMEMBERED_MAX: usize = 256;
+
 /// Names one port of one service.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PortKey {
@@ -44,7 +47,7 @@ pub struct ServicePort {
     /// Who may come to the load balancer (`loadBalancerSourceRanges`); None: everybody.
     pub allowed: Option<Vec<Cidr>>,
     pub node_port: Option<u16>,
-    /// A client keeps its endpoint (`sessionAffinity: ClientIP`) for so many seconds after its last connection.
+    /// A client keeps its endpoint (`sessionAffinity: ClientIP`) for so many seconds after its last connection. With 0, as long as the endpoints stay the same.
     pub sticky: Option<u32>,
     /// For connections to a cluster IP.
     pub inside: Choice,
@@ -179,6 +182,9 @@ pub fn ports(
     let seconds = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
     let sticky =
         (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| seconds.unwrap_or(10_800).unsigned_abs());
+    let endpoints: usize = slices.iter().map(|slice| slice.endpoints.as_ref().map_or(0, Vec::len)).sum();
+    let is_vast = endpoints * spec.ports.as_ref().map_or(0, Vec::len) > REMEMBERED_MAX;
+    let sticky = sticky.map(|seconds| if is_vast { 0 } else { seconds });
     let preferred = match spec.traffic_distribution.as_deref() {
         Some("PreferSameNode") => Distance::Node,
         Some("PreferSameZone" | "PreferClose") => Distance::Zone,
@@ -220,7 +226,9 @@ fn allowed(ranges: &[String]) -> Option<Vec<Cidr>> {
 
 /// The port at which load balancers ask whether this node has endpoints of a service (`healthCheckNodePort`), and how many ready ones it has.
 pub fn health(service: &Service, slices: &[Arc<EndpointSlice>], here: &Here) -> Option<(u16, usize)> {
-    let port = number(service.spec.as_ref()?.health_check_node_port?)?;
+    // Earlier servers took any number here: no Service gets a port of the machine by that.
+    let port =
+        number(service.spec.as_ref()?.health_check_node_port?).filter(|port| (30_000..=32_767).contains(port))?;
     let all =
         slices.iter().flat_map(|slice| slice.endpoints.iter().flatten()).filter_map(|one| candidate(one, 0, here));
     let ready = all.filter(|one| one.ready && one.distance == Distance::Node).map(|one| one.at.ip);
@@ -426,6 +434,12 @@ mod tests {
         check("PreferSameZone", &[A, B, NEAR], "10.42.1.2 10.42.3.2");
         check("PreferClose", &[UNREADY, B], "10.42.2.2");
         check("PreferSameNode", &[A, SIX], "10.42.1.2 fd42::2");
+    }
+
+    #[test]
+    fn clients_are_remembered_unless_a_service_is_vast() {
+        let sticky = |endpoints| one(r#","sessionAffinity":"ClientIP""#, &vec![A; endpoints].join(",")).unwrap().sticky;
+        assert_eq!([256, 257].map(sticky), [Some(10_800), Some(0)]);
     }
 
     #[test]

@@ -110,6 +110,9 @@ fn drop_what_the_type_lacks(new: &mut Value, old: &Value) {
     // A load balancer's addresses go with it.
     if kind(new) != "LoadBalancer" && new.get("status").is_some() {
         set_member(new, "status", "loadBalancer", Some(json!({})));
+        if let Some(conditions) = new.pointer_mut("/status/conditions").and_then(Value::as_array_mut) {
+            conditions.retain(|condition| condition["type"] != crate::ingress::ANNOUNCED);
+        }
     }
 }
 

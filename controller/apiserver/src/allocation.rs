@@ -298,13 +298,17 @@ async fn assign_ports(state: &State, new: &mut Value, before: &[String], wanted:
     let mut mine: Vec<i64> = Vec::new();
     let mut ports = meta::list_at(new, &["spec", "ports"]).to_vec();
     // Ports that the Service names come first, so that a free one is not drawn from among them.
-    for (index, port) in ports.iter().enumerate() {
-        let Some(number) = meta::i64_at(port, &["nodePort"]).filter(|n| *n != 0) else { continue };
+    let named = ports
+        .iter()
+        .enumerate()
+        .map(|(index, port)| (format!("spec.ports[{index}].nodePort"), meta::i64_at(port, &["nodePort"])));
+    let health = ("spec.healthCheckNodePort".to_owned(), meta::i64_at(new, &["spec", "healthCheckNodePort"]));
+    for (field, number) in named.chain([health]).collect::<Vec<_>>() {
+        let Some(number) = number.filter(|n| *n != 0) else { continue };
         if before.contains(&port_key(number)) || mine.contains(&number) {
             mine.push(number);
             continue;
         }
-        let field = format!("spec.ports[{index}].nodePort");
         if number < i64::from(low) || number > i64::from(high) {
             let detail = format!("provided port is not in the valid range. The range of valid ports is {low}-{high}");
             return Ok(Some(FieldError::invalid(field, number, detail)));

@@ -149,7 +149,7 @@ mod tests {
         let name = format!("skiff-devices-{}", std::process::id());
         let group = Cgroup { unified: true, dirs: vec![(String::new(), root.join(&name))] };
         group.make().unwrap();
-        let confined = confine(&group);
+        let confined = confine(&group, &[]);
         let script = r#"echo 0 > $0/cgroup.procs; mount -t tmpfs t /tmp || exit
             for n in 'c 1 3' 'c 1 9' 'c 136 7' 'c 1 11' 'c 10 3' 'b 1 3'; do
                 mknod /tmp/n $n && case $(head -c 0 /tmp/n 2>&1) in *permitted) echo no;; *) echo yes;; esac; rm /tmp/n

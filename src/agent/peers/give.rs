@@ -19,6 +19,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 const CONNECTIONS_MAX: usize = 64;
+/// From one address: a pod reaches this port, too.
+const CONNECTIONS_OF_ONE_MAX: usize = 16;
 const SENDS_MAX: usize = 4;
 /// How long a piece of a tar may wait for its reader.
 const TAKEN_WITHIN: Duration = Duration::from_secs(10);
@@ -35,19 +37,25 @@ struct Giver {
 /// For as long as the agent runs.
 pub async fn serve(listener: TcpListener, tls: TlsAcceptor, store: ImageStore, link: Link) {
     let giver = Arc::new(Giver { tls, store, link, sends: Semaphore::new(SENDS_MAX) });
-    let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let mut open: Vec<(std::net::IpAddr, tokio::task::JoinHandle<()>)> = Vec::new();
     loop {
         let Ok((tcp, from)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_AGAIN).await;
             continue;
         };
-        let (Ok(place), giver) = (connections.clone().try_acquire_owned(), giver.clone()) else { continue };
-        tokio::spawn(async move {
+        open.retain(|(_, task)| !task.is_finished());
+        if open.len() >= CONNECTIONS_MAX
+            || open.iter().filter(|(of, _)| *of == from.ip()).count() >= CONNECTIONS_OF_ONE_MAX
+        {
+            continue;
+        }
+        let giver = giver.clone();
+        let task = tokio::spawn(async move {
             if let Err(error) = giver.answer(tcp).await {
                 tracing::debug!(%from, "no layer was given: {error:#}");
             }
-            drop(place);
         });
+        open.push((from.ip(), task));
     }
 }
 

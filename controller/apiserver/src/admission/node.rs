@@ -472,6 +472,6 @@ mod tests {
         check(request("Secret", "u", json!([])), None, "not bound to a pod");
         check(json!({"spec": {}}), None, "not bound to a pod");
         let anybody = UserInfo::new("alice", []);
-        assert!(token(&anybody, "app", &json!({}), None).is_ok());
+        assert!(token(&anybody, "app", &json!({}), None, &[]).is_ok());
     }
 }

@@ -22,10 +22,11 @@ pub(super) fn plan(c: &Context<'_>, plan: &mut Plan) {
     }
     services.sort_by_key(|(key, service)| (service.metadata.creation_timestamp.as_ref().map(|at| at.0), *key));
     let mut free: BTreeSet<IpAddr> = c.settings.balancer_pool.iter().copied().collect();
+    let kept: Vec<_> = services.iter().map(|(_, service)| keep(service, &mut free)).collect();
+    // Only now: no node takes an address from a Service by calling it its own.
     for ip in c.view.nodes.values().flat_map(|node| addresses(node)).flat_map(|ip| ip.parse::<IpAddr>()) {
         free.remove(&ip);
     }
-    let kept: Vec<_> = services.iter().map(|(_, service)| keep(service, &mut free)).collect();
     let mut nodes: BTreeMap<&str, Place> = BTreeMap::new();
     for (ip, node) in open_nodes(c) {
         nodes.entry(node.metadata.name.as_deref().unwrap_or_default()).or_default().families.push(ip.contains(':'));
