@@ -39,7 +39,9 @@ pub fn has_one_writer(volume: &PersistentVolume) -> bool {
     let only = |allowed: &[&str]| !modes.is_empty() && modes.iter().all(|mode| allowed.contains(&mode.as_str()));
     let is_for_one =
         only(&["ReadWriteOncePod"]) || spec.host_path.is_none() && only(&["ReadWriteOnce", "ReadWriteOncePod"]);
-    is_for_one && only_node(volume).is_none()
+    // A driver is asked for the widest mode: one that may also be read by many is still written by one.
+    let is_driven = spec.csi.is_some() && only(&["ReadWriteOnce", "ReadOnlyMany"]) && !only(&["ReadOnlyMany"]);
+    (is_for_one || is_driven) && only_node(volume).is_none()
 }
 
 /// The one node from which a volume is reached; None where there are several.
@@ -75,6 +77,8 @@ mod tests {
         check(&["ReadWriteOnce", "ReadWriteMany"], "csi", false);
         check(&["ReadWriteOnce"], "hostPath", false);
         check(&["ReadWriteOncePod"], "hostPath", true);
+        check(&["ReadWriteOnce", "ReadOnlyMany"], "csi", true);
+        check(&["ReadOnlyMany"], "csi", false);
         check(&[], "csi", false);
     }
 

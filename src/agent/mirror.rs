@@ -15,8 +15,10 @@ pub fn static_uid(namespace: &str, name: &str, content: &str) -> String {
     hash(&format!("{namespace}/{name}")) + &hash(content)
 }
 
+/// The annotation alone makes none: it may have been copied into a template.
 pub fn is_mirror(pod: &Pod) -> bool {
-    pod.metadata.annotations.as_ref().is_some_and(|notes| notes.contains_key(MIRROR))
+    pod.metadata.owner_references.iter().flatten().any(|owner| owner.kind == "Node")
+        && pod.metadata.annotations.as_ref().is_some_and(|notes| notes.contains_key(MIRROR))
 }
 
 /// The UID by which this node knows what a pod of the API stands for.

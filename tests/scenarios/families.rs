@@ -126,8 +126,14 @@ fn ways_in(local: &Local, page: &str) -> anyhow::Result<()> {
 
 fn doctor(local: &Local, ways: usize) -> anyhow::Result<()> {
     // What it says of this machine's disk is not the cluster's doing.
-    let said = text(&local.skiff(&["doctor"])?.stdout);
-    ensure!(said.contains(&format!("2 nodes, {ways} ways")) && !said.contains("->"), "{said}");
+    let says = |good: &dyn Fn(&str, bool) -> bool| {
+        wait_until("the doctor says how it is", || {
+            let output = local.skiff(&["doctor"])?;
+            ensure!(good(&text(&output.stdout), output.status.success()), "{}", text(&output.stdout));
+            Ok(true)
+        })
+    };
+    says(&|said, _| said.contains(&format!("2 nodes, {ways} ways")) && !said.contains("->"))?;
     let status = local.cluster()?.host.status()?;
     let a2 = status.nodes.iter().find(|node| node.name == "a2").context("the node a2")?;
     let a2 = std::fs::File::open(format!("/proc/{}/fd/{}", status.pid, a2.namespace_fd))?;
@@ -135,14 +141,10 @@ fn doctor(local: &Local, ways: usize) -> anyhow::Result<()> {
     let flush =
         || std::process::Command::new("ip").args("-6 route flush dev eth0 root fd00:42::/56".split(' ')).status();
     ensure!(skiff_netlink::netns::inside_file(&a2, flush)??.success());
-    let output = local.skiff(&["doctor"])?;
-    let said = text(&output.stdout);
-    ensure!(
-        !output.status.success()
+    says(&|said, is_well| {
+        !is_well
             && said.contains("a1 -> a2 (fd00:42:")
             && said.contains("the machine answers")
-            && !said.contains("(10.42"),
-        "{said}"
-    );
-    Ok(())
+            && !said.contains("(10.42")
+    })
 }

@@ -103,6 +103,7 @@ impl Registry {
         }
         while drivers.changed().await.is_ok() {
             sleep(LOOK_EVERY).await;
+            let _turn = self.announcing.lock().await;
             let stays = |name: &str| self.drivers.borrow().values().any(|driver| driver.name == name);
             if announce::keep_drivers(&*self.cluster, stays).await.is_err() {
                 drivers.mark_changed();

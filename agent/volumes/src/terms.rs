@@ -50,7 +50,9 @@ impl<'a> Driven<'a> {
 
     /// Whether several nodes may have it at once.
     pub fn is_for_many(self) -> bool {
-        self.spec.access_modes.iter().flatten().any(|mode| mode.ends_with("Many"))
+        let has = |mode: &str| self.spec.access_modes.iter().flatten().any(|one| one == mode);
+        // As [`capability`] asks for it: what one node may write, no other has meanwhile.
+        has("ReadWriteMany") || has("ReadOnlyMany") && !has("ReadWriteOnce")
     }
 
     pub fn capability(self) -> VolumeCapability {

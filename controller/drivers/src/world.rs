@@ -54,8 +54,13 @@ impl<'a> World<'a> {
                 reach(volume).is_none_or(|terms| terms.iter().any(|term| term.matches(node, &self.labels(node))))
             }
         };
+        // Where each node has the driver, one that is away is waited for: another would say of a volume it never had that it is deleted.
+        let labels = Texts::from([(LABEL.into(), driver.into())]);
+        let mut owners =
+            self.view.pods_labelled("kube-system", &labels).filter_map(|(_, pod)| pod.identity.controller());
+        let waits = matches!(near, Near::Volume(_)) && owners.any(|by| &*by.kind == "DaemonSet");
         let (near, far): (Vec<_>, Vec<_>) = self.trusted_nodes(driver).into_iter().partition(is_near);
-        if near.is_empty() { far } else { near }
+        if near.is_empty() && !waits { far } else { near }
     }
 
     pub fn call(&self, driver: &str, near: Near<'_>, secret: Option<Key>, request: Request) -> Call {

@@ -297,13 +297,16 @@ impl Actor {
 
     /// A pod of which nothing has run yet may be refused altogether.
     async fn admit(&mut self) {
-        let begun = self.made.is_some() || !self.observed.containers.is_empty() || self.observed.end.is_some();
-        if begun || self.pod().metadata.deletion_timestamp.is_some() {
+        if self.made.is_some() || self.observed.end.is_some() || self.pod().metadata.deletion_timestamp.is_some() {
             return;
         }
         let host = admit::Host::read();
         let pressure = self.strain.borrow().pressure;
         let refusal = admit::refusal(self.pod(), &self.ctx.config.allowed_unsafe_sysctls, host);
+        // That something of it has run may be only the word of its status, which opens no door.
+        if refusal.is_none() && !self.observed.containers.is_empty() {
+            return;
+        }
         let refusal = refusal.or_else(|| huge_pages::refusal(self.pod(), self.ctx.deps.runtime.huge_pages()));
         if let Some(end) = refusal.or_else(|| self.comes_too_late()).or_else(|| pressure.refusal(self.pod())) {
             self.act(Action::End(end), now_ms()).await;

@@ -10,8 +10,20 @@ use std::collections::HashSet;
 
 const ONLY: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
+/// A node removes a mirror that stands for no file of its own, so no other pod becomes one.
+fn mirror(errs: &mut Errors, new: &Value, old: &Value) {
+    let key = "kubernetes.io/config.mirror";
+    let detail = match (meta::annotation(old, key), meta::annotation(new, key)) {
+        (before, now) if before == now => return,
+        (None, _) => "may not add mirror pod annotation",
+        _ => "may not remove or update mirror pod annotation",
+    };
+    errs.push(FieldError::forbidden(format!("metadata.annotations[{key}]"), detail));
+}
+
 pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     metadata::update(errs, new, old);
+    mirror(errs, new, old);
     whole(errs, new);
     let null = Value::Null;
     let (new_spec, old_spec) = (new.get("spec").unwrap_or(&null), old.get("spec").unwrap_or(&null));
@@ -149,6 +161,7 @@ fn selector_while_gated(errs: &mut Errors, new: &Value, old: &Value, path: &Path
 }
 
 pub(crate) fn status_update(errs: &mut Errors, new: &Value, old: &Value) {
+    mirror(errs, new, old);
     metadata::update(errs, new, old);
     let null = Value::Null;
     let status = new.get("status").unwrap_or(&null);
