@@ -470,7 +470,7 @@ mod tests {
     fn other_limits_take_the_place_of_those_before() {
         let dir = std::env::temp_dir().join(format!("skiff-cgroup-{}", std::process::id()));
         let files = [
-            ("", &["cpu.weight", "cpu.max", "memory.max", "memory.oom.group"][..]),
+            ("", &["cpu.weight", "cpu.max", "memory.max", "memory.high", "memory.oom.group"][..]),
             ("cpu", &["cpu.shares", "cpu.cfs_period_us", "cpu.cfs_quota_us"]),
             ("memory", &["memory.limit_in_bytes"]),
         ];

@@ -49,7 +49,15 @@ impl Pull<'_> {
         let ensure =
             || self.ctx.deps.images.ensure(self.image.to_owned(), self.policy, self.configs.clone(), progress.clone());
         let mut outcome = ensure().await;
-        let likely = progress.borrow().bytes_total.saturating_mul(GROWTH);
+        let (images, needed) = (self.ctx.deps.runtime.images(), progress.borrow().bytes_total);
+        let held = || images.list().iter().map(|image| image.size_bytes).fold(0, u64::saturating_add);
+        // What would not fit if every image went costs none of them.
+        let is_hopeless =
+            || needed.checked_sub(held().saturating_mul(GROWTH)).is_some_and(|rest| !images.has_room(rest));
+        if outcome.is_ok() || is_hopeless() {
+            return outcome;
+        }
+        let likely = needed.saturating_mul(GROWTH);
         for bytes in [likely, u64::MAX] {
             if matches!(outcome, Err(ImageError::NoRoom { .. })) && self.make_room(bytes).await {
                 outcome = ensure().await;

@@ -111,7 +111,7 @@ mod tests {
             let found: Vec<String> = table.now(&[own]).iter().map(ToString::to_string).collect();
             assert_eq!(found, expect, "{objects:?}");
             assert!(expect.iter().all(|range| table.known(&[own]).contains(&range.parse().unwrap())), "{objects:?}");
-            assert_eq!(table.known(&[own]).len(), 1 + objects.iter().filter(|(name, _)| *name != OWN).count());
+            assert_eq!(table.known(&[own]).len(), 1 + 2 * objects.iter().filter(|(name, _)| *name != OWN).count());
         };
         let range = |cidrs: &[&str], ready: &str, metadata: Value| json!({"metadata": metadata, "spec": {"cidrs": cidrs}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
         let (yes, ends) = (json!({}), json!({"deletionTimestamp": "2026-01-02T03:04:05Z"}));
@@ -120,7 +120,7 @@ mod tests {
         check(&[("kubernetes", range(&["10.43.0.0/16"], "True", ends.clone()))], &[]);
         let more =
             |ready: &str, metadata: &Value| ("more", range(&["10.9.0.0/24", "fd00::/64"], ready, metadata.clone()));
-        check(&[more("True", &yes)], &["10.43.0.0/16", "10.9.0.0/24"]);
+        check(&[more("True", &yes)], &["10.43.0.0/16", "10.9.0.0/24", "fd00::/64"]);
         check(&[more("False", &yes)], &["10.43.0.0/16"]);
         check(&[more("True", &ends)], &["10.43.0.0/16"]);
     }
