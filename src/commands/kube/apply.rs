@@ -156,9 +156,55 @@ async fn write(api: &Api, options: &Options, one: &Ready<'_>) -> anyhow::Result<
         Err(error) => return Err(error).with_context(|| format!("reading {}/{}", one.resource.qualified(), one.name)),
     };
     let after = patch(api, options, one, "").await?;
+    let part = |object: &Value| applied(object, &one.document.value, &options.field_manager);
     Ok(match before {
         None => "created",
-        Some(before) if before["metadata"]["resourceVersion"] == after["metadata"]["resourceVersion"] => "unchanged",
+        Some(before) if part(&before) == part(&after) => "unchanged",
         Some(_) => "configured",
     })
+}
+
+/// What of an object applying `document` can change. Its version does not tell: controllers write status and annotations between any two looks.
+fn applied(object: &Value, document: &Value, manager: &str) -> Vec<Value> {
+    let (has, wanted) = (&object["metadata"], &document["metadata"]);
+    let content = object.as_object().into_iter().flatten();
+    let content = content.filter(|(key, _)| *key != "metadata" && (*key != "status" || document.get(key).is_some()));
+    let named = wanted.as_object().into_iter().flatten().flat_map(|(key, value)| match value.as_object() {
+        Some(map) => map.keys().map(|name| &has[key][name]).collect(),
+        None => vec![&has[key]],
+    });
+    // What the document names no more shows in what its manager owns.
+    let owned = has["managedFields"].as_array().into_iter().flatten().filter(|entry| entry["manager"] == manager);
+    content.map(|(_, value)| value).chain(named).chain(owned).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn what_controllers_write_meanwhile_is_no_change() {
+        let document = json!({"metadata": {"annotations": {"own": "1"}}, "spec": {}});
+        let owners = json!([{"manager": "skiff", "fieldsV1": {}}, {"manager": "other", "fieldsV1": {}}]);
+        let metadata =
+            json!({"resourceVersion": "1", "annotations": {"own": "1", "revision": "1"}, "managedFields": owners});
+        let before = json!({"metadata": metadata, "spec": {}, "status": {}});
+        let check = |changed: &str, expect: bool| {
+            let mut after = before.clone();
+            *after.pointer_mut(changed).unwrap() = "2".into();
+            assert_eq!(
+                applied(&before, &document, "skiff") != applied(&after, &document, "skiff"),
+                expect,
+                "{changed}"
+            );
+        };
+        check("/status", false);
+        check("/metadata/resourceVersion", false);
+        check("/metadata/annotations/revision", false);
+        check("/metadata/managedFields/1/fieldsV1", false);
+        check("/spec", true);
+        check("/metadata/annotations/own", true);
+        check("/metadata/managedFields/0/fieldsV1", true);
+    }
 }
