@@ -238,7 +238,6 @@ impl Node {
         }
     }
 
-    /// The whole log of a container.
     /// Waits until a container that runs has said this and no more.
     pub async fn until_log(&self, name: &str, container: &str, expect: &str) -> Result<(), Failed> {
         let begun = std::time::Instant::now();

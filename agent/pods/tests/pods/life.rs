@@ -199,7 +199,7 @@ fn missing_things_are_named_and_waited_for() -> Result<(), Failed> {
                 .insert(("default".into(), "late".into()), Arc::new(serde_json::from_value(map).unwrap()));
         });
         node.until_ready("env").await?;
-        equal(node.log("env", "main", false).await?.as_str(), "here\n")
+        node.until_log("env", "main", "here\n").await
     })
 }
 
