@@ -1,30 +1,22 @@
 //! Which system calls a container may make.
 //!
-//! Three filters, because a seccompiler filter has one answer each: what the kernel did not have when this was written
+//! One short filter, since the kernel compiles it at each start. What the kernel did not have when this was written
 //! answers "not implemented" (so that libraries fall back, and nothing new is open by accident); what reaches beyond the
 //! container answers "not permitted" unless a capability that was granted speaks for it; `clone3` answers "not
 //! implemented", because its flags are in memory where no filter can see them. In the spirit of Docker's profile.
 
-use std::collections::BTreeMap;
-
 use caps::{Capability, CapsHashSet};
-use seccompiler::{
-    BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter, SeccompRule,
-    TargetArch, apply_filter,
-};
 
-use crate::profile::LAST_KNOWN;
+use crate::profile::SeccompProfile;
 
 /// Flags of `clone` that make namespaces.
-const NAMESPACES: [libc::c_int; 7] = [
-    libc::CLONE_NEWNS,
-    libc::CLONE_NEWUTS,
-    libc::CLONE_NEWIPC,
-    libc::CLONE_NEWUSER,
-    libc::CLONE_NEWPID,
-    libc::CLONE_NEWNET,
-    libc::CLONE_NEWCGROUP,
-];
+const NAMESPACES: libc::c_int = libc::CLONE_NEWNS
+    | libc::CLONE_NEWUTS
+    | libc::CLONE_NEWIPC
+    | libc::CLONE_NEWUSER
+    | libc::CLONE_NEWPID
+    | libc::CLONE_NEWNET
+    | libc::CLONE_NEWCGROUP;
 
 /// What is refused, by the capability that opens it; nothing opens what has none.
 const REFUSED: &[(Option<Capability>, &[i64])] = &[
@@ -86,70 +78,49 @@ const REFUSED: &[(Option<Capability>, &[i64])] = &[
     (None, &[libc::SYS_kexec_file_load, libc::SYS_uselib, libc::SYS_ustat, libc::SYS_sysfs, libc::SYS__sysctl]),
 ];
 
-/// The programs for a process that keeps the given capabilities.
-fn programs(keeps: &CapsHashSet) -> Result<Vec<BpfProgram>, String> {
-    let arch: TargetArch = std::env::consts::ARCH.try_into().map_err(|error| format!("system call filter: {error}"))?;
-    let build = |rules: BTreeMap<i64, Vec<SeccompRule>>, matched: SeccompAction, other: SeccompAction| {
-        let filter =
-            SeccompFilter::new(rules, other, matched, arch).map_err(|error| format!("system call filter: {error}"))?;
-        BpfProgram::try_from(filter).map_err(|error| format!("system call filter: {error}"))
-    };
-    let errno = |errno: i32| SeccompAction::Errno(errno as u32);
-    let known = (0..=LAST_KNOWN).map(|call| (i64::from(call), Vec::new())).collect();
-    let closed = REFUSED.iter().filter(|(opens, _)| !opens.is_some_and(|cap| keeps.contains(&cap)));
-    let mut denied: BTreeMap<i64, Vec<SeccompRule>> =
-        closed.flat_map(|(_, calls)| *calls).map(|call| (*call, Vec::new())).collect();
-    if !keeps.contains(&Capability::CAP_SYS_ADMIN) {
-        let rule = |flag: &libc::c_int| {
-            let mask = *flag as u32 as u64;
-            SeccompCondition::new(0, SeccompCmpArgLen::Qword, SeccompCmpOp::MaskedEq(mask), mask)
-                .and_then(|condition| SeccompRule::new(vec![condition]))
-                .map_err(|error| format!("system call filter: {error}"))
-        };
-        denied.insert(libc::SYS_clone, NAMESPACES.iter().map(rule).collect::<Result<_, _>>()?);
-    }
-    let hidden = BTreeMap::from([(libc::SYS_clone3, Vec::new())]);
-    Ok(vec![
-        build(known, SeccompAction::Allow, errno(libc::ENOSYS))?,
-        build(denied, errno(libc::EPERM), SeccompAction::Allow)?,
-        build(hidden, errno(libc::ENOSYS), SeccompAction::Allow)?,
-    ])
-}
-
-/// Installs the filters in the calling thread, for good. Needs no_new_privs or CAP_SYS_ADMIN (seccomp(2)).
+/// Installs the filter for a process that keeps these capabilities in the calling thread, for good. Needs no_new_privs or CAP_SYS_ADMIN (seccomp(2)).
 pub fn apply(keeps: &CapsHashSet) -> Result<(), String> {
-    for program in programs(keeps)? {
-        install(&program)?;
-    }
-    Ok(())
-}
-
-/// seccompiler's own `apply_filter` always sets no_new_privs, which would take sudo and ping from every image; this one leaves it alone.
-fn install(program: &BpfProgram) -> Result<(), String> {
-    let fprog = libc::sock_fprog { len: program.len() as u16, filter: program.as_ptr() as *mut libc::sock_filter };
-    // SAFETY: seccompiler's instruction has the layout of sock_filter, and the kernel copies the program during the call.
-    let result = unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &fprog) };
-    match crate::sys::check(result) {
-        Ok(_) => Ok(()),
+    let closed = REFUSED.iter().filter(|(opens, _)| !opens.is_some_and(|cap| keeps.contains(&cap)));
+    let refused = closed.flat_map(|(_, calls)| *calls).map(|call| (*call, libc::EPERM));
+    let flags = if keeps.contains(&Capability::CAP_SYS_ADMIN) { 0 } else { NAMESPACES };
+    let filter = SeccompProfile::refusing(refused.chain([(libc::SYS_clone3, libc::ENOSYS)]), flags)?;
+    let installed = match filter.install() {
+        // Only where it must be: no_new_privs takes sudo and ping from every image.
         Err(error) if error.raw_os_error() == Some(libc::EACCES) => {
-            apply_filter(program).map_err(|error| format!("install the system call filter: {error}"))
+            nix::sys::prctl::set_no_new_privs().map_err(Into::into).and_then(|()| filter.install())
         }
-        Err(error) => Err(format!("install the system call filter: {error}")),
-    }
+        other => other,
+    };
+    installed.map_err(|error| format!("install the system call filter: {error}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use libc::{EINVAL, ENOSYS, EPERM};
 
+    /// Each call has an argument for which the kernel says EINVAL, where the filter lets it get that far.
     #[test]
-    fn programs_fit_the_kernel() {
-        let check = |keeps: CapsHashSet| {
-            for program in programs(&keeps).unwrap() {
-                assert!((5..4096).contains(&program.len()), "{}", program.len());
-            }
+    fn what_the_kernel_answers_under_it() {
+        let check = |keeps: &[Capability], call: i64, argument: i32, expect: i32| {
+            let keeps = keeps.iter().copied().collect();
+            let answer = std::thread::spawn(move || {
+                apply(&keeps).unwrap();
+                // SAFETY: no pointers, and none of these calls succeeds.
+                crate::sys::check(unsafe { libc::syscall(call, i64::from(argument), 0_i64, 0_i64, 0_i64, 0_i64) })
+            });
+            assert_eq!(answer.join().unwrap().unwrap_err().raw_os_error(), Some(expect), "{call} {argument:x}");
         };
-        check(CapsHashSet::new());
-        check(caps::all());
+        let admin = &[Capability::CAP_SYS_ADMIN];
+        check(&[], libc::SYS_pidfd_open, 0, EINVAL);
+        check(&[], libc::SYS_unshare, 1, EPERM);
+        check(admin, libc::SYS_unshare, 1, EINVAL);
+        check(admin, libc::SYS_keyctl, -1, EPERM);
+        check(admin, libc::SYS_clone3, 0, ENOSYS);
+        check(&[], libc::SYS_clone, libc::CLONE_THREAD, EINVAL);
+        for flag in [libc::CLONE_NEWUSER, libc::CLONE_NEWNET, libc::CLONE_NEWNS] {
+            check(&[], libc::SYS_clone, libc::CLONE_THREAD | flag, EPERM);
+            check(admin, libc::SYS_clone, libc::CLONE_THREAD | flag, EINVAL);
+        }
     }
 }

@@ -76,14 +76,19 @@ const COMMON: &str = "
     removexattrat open_tree_attr file_getattr file_setattr listns";
 
 /// This machine's architecture as a filter sees it (`AUDIT_ARCH_*`), and its calls; none for one without a list here.
-pub fn native() -> Option<(u32, std::collections::HashMap<&'static str, u32>)> {
-    let (arch, own) = match std::env::consts::ARCH {
-        "x86_64" => (0xc000_003e, X86_64),
-        "aarch64" => (0xc000_00b7, AARCH64),
-        _ => return None,
-    };
+pub fn native() -> Option<(u32, &'static str)> {
+    match std::env::consts::ARCH {
+        "x86_64" => Some((0xc000_003e, X86_64)),
+        "aarch64" => Some((0xc000_00b7, AARCH64)),
+        _ => None,
+    }
+}
+
+/// This machine's calls by their names.
+pub fn numbers() -> std::collections::HashMap<&'static str, u32> {
+    let (_, own) = native().unwrap_or_default();
     let all = own.split_whitespace().zip(0..).chain(COMMON.split_whitespace().zip(FIRST_COMMON..));
-    Some((arch, all.filter(|(name, _)| *name != "-").collect()))
+    all.filter(|(name, _)| *name != "-").collect()
 }
 
 #[cfg(test)]
@@ -92,7 +97,7 @@ mod tests {
 
     #[test]
     fn numbers_are_those_of_the_c_library() {
-        let (_, calls) = native().unwrap();
+        let calls = numbers();
         let check = |name: &str, expect: i64| assert_eq!(i64::from(calls[name]), expect, "{name}");
         check("read", libc::SYS_read);
         check("execve", libc::SYS_execve);

@@ -1,16 +1,16 @@
 //! System call filters of one's own: from the JSON of the OCI runtime specification (config-linux, "Seccomp") to the program that the kernel takes.
 //!
-//! A profile has many answers where a seccompiler filter has two, so the program is written here: rule after rule, the strictest first. What cannot be
+//! A profile has many answers where the filters of crates without C have two, so the program is written here: rule after rule, the strictest first. What cannot be
 //! done as it is written is refused. Names that this machine has no call for are passed over, since one profile serves many architectures; that opens
 //! nothing, because calls newer than our list answer "not implemented", and those of another architecture end the process.
 
 mod calls;
 
-use libc::{BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JGE, BPF_JGT, BPF_JMP, BPF_LD, BPF_RET};
+use libc::{BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JGE, BPF_JGT, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub(crate) use calls::LAST_KNOWN;
+use calls::LAST_KNOWN;
 
 /// Where a filter finds things (`seccomp_data` in seccomp(2)).
 const NUMBER: u32 = 0;
@@ -67,16 +67,13 @@ impl SeccompProfile {
     /// What is wrong with it or cannot be done, as a sentence.
     pub fn parse(json: &[u8]) -> Result<SeccompProfile, String> {
         let document: Document = serde_json::from_slice(json).map_err(|error| error.to_string())?;
-        let (arch, calls) = calls::native().ok_or("the system calls of this architecture are not known")?;
+        let (mut program, calls) = (known_calls_only()?, calls::numbers());
         let mut rules = Vec::new();
         for rule in document.syscalls.iter().flatten() {
             rules.push((action(&rule.action, rule.errno_ret)?, rule));
         }
         // As signed numbers, the kernel's actions are in the order of their strictness.
         rules.sort_by_key(|(action, _)| (action & libc::SECCOMP_RET_ACTION_FULL) as i32);
-        let mut program = vec![load(ARCH), jump(BPF_JEQ, arch, 1, 0), answer(libc::SECCOMP_RET_KILL_PROCESS)];
-        let unknown = answer(libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32);
-        program.extend([load(NUMBER), jump(BPF_JGT, LAST_KNOWN, 0, 1), unknown]);
         for (action, rule) in rules {
             for body in rule.bodies(action)? {
                 for number in rule.names.iter().filter_map(|name| calls.get(name.as_str())) {
@@ -91,6 +88,23 @@ impl SeccompProfile {
         program.push(answer(action(&document.default_action, document.default_errno_ret)?));
         let flags = document.flags.iter().flatten().try_fold(0, |all, name| flag(name).map(|one| all | one))?;
         Ok(SeccompProfile { flags, program })
+    }
+
+    /// One that lets all pass but these calls, each with its error number, and a `clone` with any of `clone_flags`.
+    pub(crate) fn refusing(
+        calls: impl Iterator<Item = (i64, i32)>,
+        clone_flags: i32,
+    ) -> Result<SeccompProfile, String> {
+        let mut program = known_calls_only()?;
+        program.extend(calls.flat_map(|(call, errno)| [jump(BPF_JEQ, call as u32, 0, 1), failure(errno)]));
+        program.extend([
+            jump(BPF_JEQ, libc::SYS_clone as u32, 0, 3),
+            load(ARGUMENTS),
+            jump(BPF_JSET, clone_flags as u32, 0, 1),
+            failure(libc::EPERM),
+            answer(libc::SECCOMP_RET_ALLOW),
+        ]);
+        Ok(SeccompProfile { flags: 0, program })
     }
 
     /// Puts it in force for the calling thread, for good. Needs no_new_privs or CAP_SYS_ADMIN.
@@ -181,6 +195,17 @@ fn flag(name: &str) -> Result<libc::c_ulong, String> {
         "SECCOMP_FILTER_FLAG_SPEC_ALLOW" => Ok(libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW),
         other => Err(format!("this runtime has no flag {other:?}")),
     }
+}
+
+/// How every filter begins; the call's number is loaded after it.
+fn known_calls_only() -> Result<Vec<Instruction>, String> {
+    let (arch, _) = calls::native().ok_or("the system calls of this architecture are not known")?;
+    let foreign = [load(ARCH), jump(BPF_JEQ, arch, 1, 0), answer(libc::SECCOMP_RET_KILL_PROCESS)];
+    Ok([foreign, [load(NUMBER), jump(BPF_JGT, LAST_KNOWN, 0, 1), failure(libc::ENOSYS)]].concat())
+}
+
+fn failure(errno: i32) -> Instruction {
+    answer(libc::SECCOMP_RET_ERRNO | errno as u32)
 }
 
 fn load(offset: u32) -> Instruction {
