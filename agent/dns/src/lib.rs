@@ -11,6 +11,7 @@
 
 pub mod answer;
 mod cache;
+mod repeated;
 mod resolver;
 mod server;
 mod service;

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use crate::answer::{self, Reply};
 use crate::cache::Question;
+use crate::repeated::Repeated;
 use crate::resolver::{Resolver, Upstream};
 use crate::shares::Shares;
 use crate::upstream;
@@ -107,7 +108,7 @@ async fn bind(address: SocketAddr) -> Result<(UdpSocket, TcpListener)> {
 }
 
 async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) {
-    let mut buffer = vec![0; 4096];
+    let (mut buffer, mut repeated) = (vec![0; 4096], Repeated::default());
     loop {
         let (length, from) = match socket.recv_from(&mut buffer).await {
             Ok(got) => got,
@@ -117,11 +118,16 @@ async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) {
                 continue;
             }
         };
-        let question = &buffer[..length];
-        match shared.decide(question) {
+        let (question, zone) = (&buffer[..length], shared.zone());
+        if let Some(bytes) = repeated.answer(&zone, question) {
+            let _ = socket.send_to(bytes, from).await;
+            continue;
+        }
+        match shared.decide(&zone, question) {
             Reply::Ignore => {}
             Reply::Answer(message) => {
                 if let Some(bytes) = answer::datagram(&message, question) {
+                    repeated.keep(question, &message, &bytes);
                     let _ = socket.send_to(&bytes, from).await;
                 }
             }
@@ -160,7 +166,7 @@ async fn serve_tcp(listener: TcpListener, shared: Arc<Shared>) {
 
 async fn converse(mut stream: TcpStream, from: IpAddr, shared: &Shared) {
     while let Ok(Ok(question)) = timeout(IDLE, upstream::read_framed(&mut stream)).await {
-        let bytes = match shared.decide(&question) {
+        let bytes = match shared.decide(&shared.zone(), &question) {
             Reply::Ignore => return,
             Reply::Answer(message) => answer::encode(&message, None),
             reply => shared.finish(reply, &question, from, true).await,
@@ -173,9 +179,12 @@ async fn converse(mut stream: TcpStream, from: IpAddr, shared: &Shared) {
 }
 
 impl Shared {
-    fn decide(&self, question: &[u8]) -> Reply {
-        let zone = self.zone.borrow().clone();
-        answer::answer(&zone, question, self.turn.fetch_add(1, Ordering::Relaxed))
+    fn zone(&self) -> Arc<Zone> {
+        self.zone.borrow().clone()
+    }
+
+    fn decide(&self, zone: &Zone, question: &[u8]) -> Reply {
+        answer::answer(zone, question, self.turn.fetch_add(1, Ordering::Relaxed))
     }
 
     /// What needs upstream.

@@ -135,6 +135,9 @@ impl Zone {
         if name == self.domain && kind == RecordType::SOA {
             return Found::Records(vec![self.start_of_authority.clone()]);
         }
+        if let Some(searched) = self.inside(name).and_then(|inside| inside.strip_suffix(".search")) {
+            return self.completed(searched, kind);
+        }
         let Some(records) = self.records(name) else {
             return self.inside(name).map_or(Found::Elsewhere, |inside| synthesized(inside, kind));
         };
@@ -148,11 +151,35 @@ impl Zone {
         if picked.is_empty() { Found::NoData } else { Found::Records(picked) }
     }
 
+    /// `NAME.NAMESPACE.search` within the domain is what a pod of that namespace would find for NAME by its search list: the first that has something of
+    /// this type; else NAME itself, unless it is the cluster's or a single word.
+    fn completed(&self, searched: &str, kind: RecordType) -> Found {
+        let Some((name, namespace)) = searched.rsplit_once('.') else { return Found::NoData };
+        let alias = |target| Found::Alias { targets: vec![target], records: None };
+        let (domain, mut otherwise) = (&self.domain, Found::NoName);
+        for full in [
+            format!("{name}.{namespace}.svc.{domain}"),
+            format!("{name}.svc.{domain}"),
+            format!("{name}.{domain}"),
+            name.to_owned(),
+        ] {
+            let is_searched = self.inside(&full).is_some_and(|inside| inside.ends_with(".search"));
+            let Some(full) = fqdn(&full).filter(|_| !is_searched) else { continue };
+            match self.find_once(&full, kind) {
+                Found::Records(_) | Found::Alias { .. } => return alias(full),
+                Found::NoData => otherwise = Found::NoData,
+                Found::Elsewhere if otherwise == Found::NoName && name.contains('.') => return alias(full),
+                Found::Elsewhere | Found::NoName | Found::Loop => {}
+            }
+        }
+        otherwise
+    }
+
     /// The records of a name; none where there is no such name. A name below which there are names exists, but has no data.
     fn records(&self, name: &str) -> Option<Cow<'_, [RData]>> {
         let Some(inside) = self.inside(name) else { return self.reverse(name).map(Cow::Owned) };
         match inside {
-            "" | "svc" | "pod" => return Some(Cow::Borrowed(&[])),
+            "" | "svc" | "pod" | "search" => return Some(Cow::Borrowed(&[])),
             "dns-version" => return Some(vec![RData::TXT(TXT::new(vec![SCHEMA_VERSION.to_owned()]))].into()),
             _ => {}
         }
@@ -245,6 +272,26 @@ mod tests {
         {"addresses":["10.42.1.5"],"hostname":"db-0","conditions":{"ready":true}},
         {"addresses":["10.42.1.6"],"conditions":{}},
         {"addresses":["10.42.1.7"],"hostname":"db-2","conditions":{"ready":false,"serving":true}}]}"#;
+
+    #[test]
+    fn names_are_completed_as_a_search_list_would() {
+        let check = |name: &str, kind: RecordType, expect: &str| {
+            let found = match zone().find(&fqdn(&format!("{name}.default.search.cluster.local")).unwrap(), kind) {
+                Found::Alias { targets, .. } => targets[0].to_ascii(),
+                other => format!("{other:?}"),
+            };
+            assert_eq!(found, expect, "{name}");
+        };
+        for name in ["web", "web.default", "web.default.svc", "web.default.svc.cluster.local"] {
+            check(name, RecordType::A, "web.default.svc.cluster.local.");
+            check(name, RecordType::AAAA, "NoData");
+        }
+        check("_sql._tcp.db.data", RecordType::SRV, "_sql._tcp.db.data.svc.cluster.local.");
+        check("example.com", RecordType::A, "example.com.");
+        check("db", RecordType::A, "NoName");
+        check("db-9.db.data.svc.cluster.local", RecordType::A, "NoName");
+        check("web.default.search.cluster.local", RecordType::A, "NoName");
+    }
 
     fn zone() -> Zone {
         let mut zone = Zone::new("cluster.local", Some(IpAddr::from([10, 43, 0, 10])));

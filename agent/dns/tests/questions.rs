@@ -1,11 +1,14 @@
 //! Real questions over loopback sockets, to a server with and without another behind it.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use skiff_dns::{Server, Zone};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
@@ -166,5 +169,71 @@ async fn a_loop_is_found_and_said() {
     while !server.complaints().concat().contains("which is a loop") {
         assert_eq!(ask_udp(own, "example.com.").await.metadata.response_code, ResponseCode::ServFail);
         assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", server.complaints());
+    }
+}
+
+#[tokio::test]
+async fn a_repeated_question_gets_the_newest_answer() {
+    let (newest, follower) = watch::channel(Arc::new(Zone::new("cluster.local", None)));
+    let server = Server::start(loopback(), Vec::new(), follower).await.unwrap();
+    let ask = async || data(&ask_udp(server.addresses()[0], "web.d.svc.cluster.local.").await).concat();
+    assert_eq!([ask().await, ask().await], ["", ""]);
+    for ip in ["10.43.0.1", "10.43.0.2"] {
+        newest.send_replace(zone("cluster.local", "web", ip));
+        assert_eq!([ask().await, ask().await], [ip, ip]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn dig_reads_the_answers() {
+    if Command::new("dig").arg("-v").output().is_err() {
+        assert!(std::env::var("CI").as_deref() != Ok("true"), "dig is missing");
+        return eprintln!("skipped: it needs dig (bind9-dnsutils)");
+    }
+    let (_far, outside) = start(zone("outside.test", "far", "192.0.2.7"), &[]).await;
+    let (_near, at) = start(zone("cluster.local", "web", "10.43.0.9"), &[outside.to_string()]).await;
+    let check = |words: &str, expect: &[&str]| {
+        let dig =
+            Command::new("dig").args(["@127.0.0.1", "-p", &at.port().to_string()]).args(words.split(' ')).output();
+        let said = String::from_utf8(dig.unwrap().stdout).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(expect.iter().all(|part| said.contains(part)) && !said.contains("malformed"), "dig {words}: {said}");
+    };
+    check("wEb.D.svc.cluster.LOCAL", &["wEb.D.svc.cluster.LOCAL. 5 IN A 10.43.0.9", " aa ", "udp: 1232"]);
+    check("+tcp +noedns web.d.svc.cluster.local", &["IN A 10.43.0.9"]);
+    check("web.d.svc.cluster.local AAAA", &["NOERROR", "ANSWER: 0", "IN SOA"]);
+    check("none.d.svc.cluster.local", &["NXDOMAIN", "IN SOA"]);
+    check("-x 10.43.0.9", &["IN PTR web.d.svc.cluster.local."]);
+    check("dns-version.cluster.local TXT", &["1.1.0"]);
+    check("away.d.svc.cluster.local", &["IN CNAME far.d.svc.outside.test.", "IN A 192.0.2.7"]);
+    check("web.d.other.search.cluster.local", &["IN CNAME web.d.svc.cluster.local.", "IN A 10.43.0.9"]);
+    check("far.d.svc.outside.test.d.search.cluster.local", &["IN A 192.0.2.7"]);
+    check("none.outside.test.d.search.cluster.local", &["NXDOMAIN"]);
+}
+
+/// Questions with some bytes changed, put in or cut off. One task reads them all: had one ended it, the next good question would go unanswered.
+#[tokio::test]
+async fn no_question_ends_the_server() {
+    let (_server, at) = start(zone("cluster.local", "web", "10.43.0.9"), &[]).await;
+    let names = [
+        "web.d.svc.cluster.local.",
+        "away.d.search.cluster.local.",
+        "9.0.43.10.in-addr.arpa.",
+        "1-2-3-4.d.pod.cluster.local.",
+    ];
+    let (socket, mut random) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), StdRng::seed_from_u64(53));
+    for _ in 0..300 {
+        for name in names.repeat(10) {
+            let mut bytes = question(name);
+            for _ in 0..random.random_range(1..4) {
+                let place = random.random_range(0..bytes.len());
+                match random.random_range(0..8) {
+                    0 => bytes.truncate(place + 1),
+                    1 => bytes.insert(place, 0xc0),
+                    _ => bytes[place] = random.random(),
+                }
+            }
+            socket.send_to(&bytes, at).await.unwrap();
+        }
+        assert_eq!(data(&ask_udp(at, names[0]).await), ["10.43.0.9"]);
     }
 }

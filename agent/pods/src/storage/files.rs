@@ -144,6 +144,9 @@ impl Resolver {
     }
 }
 
+/// The option of `dnsConfig` by which a pod leaves the cluster's three search domains to cluster DNS.
+const SERVER_SEARCH: &str = "server-search";
+
 /// A pod's resolver by its DNS policy and configuration.
 pub fn resolver(spec: &PodSpec, namespace: &str, cluster_dns: &[String], domain: &str, host: &Resolver) -> Resolver {
     let policy = spec.dns_policy.as_deref().unwrap_or("ClusterFirst");
@@ -153,7 +156,11 @@ pub fn resolver(spec: &PodSpec, namespace: &str, cluster_dns: &[String], domain:
         _ => false,
     };
     let mut resolver = if cluster && !cluster_dns.is_empty() {
-        let own = [format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.to_owned()];
+        let mut options = spec.dns_config.iter().flat_map(|config| config.options.iter().flatten());
+        let own = match options.any(|option| option.name.as_deref() == Some(SERVER_SEARCH)) {
+            true => vec![format!("{namespace}.search.{domain}")],
+            false => vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.to_owned()],
+        };
         Resolver {
             nameservers: cluster_dns.to_vec(),
             searches: own.into_iter().chain(host.searches.iter().cloned()).collect(),
@@ -168,7 +175,7 @@ pub fn resolver(spec: &PodSpec, namespace: &str, cluster_dns: &[String], domain:
         resolver.nameservers.extend(config.nameservers.iter().flatten().cloned());
         resolver.searches.extend(config.searches.iter().flatten().cloned());
         for option in config.options.iter().flatten() {
-            let Some(name) = &option.name else { continue };
+            let Some(name) = option.name.as_ref().filter(|name| *name != SERVER_SEARCH) else { continue };
             let same = |have: &String| have == name || have.starts_with(&format!("{name}:"));
             resolver.options.retain(|have| !same(have));
             resolver.options.push(option.value.as_ref().map_or(name.clone(), |value| format!("{name}:{value}")));
@@ -198,6 +205,10 @@ mod tests {
         check(
             json!({}),
             "nameserver 10.43.0.10\nsearch n.svc.cluster.local svc.cluster.local cluster.local lan\noptions ndots:5\n",
+        );
+        check(
+            json!({"dnsConfig": {"options": [{"name": "server-search"}]}}),
+            "nameserver 10.43.0.10\nsearch n.search.cluster.local lan\noptions ndots:5\n",
         );
         check(json!({"hostNetwork": true}), "nameserver 9.9.9.9\nsearch lan\noptions edns0\n");
         check(json!({"dnsPolicy": "Default"}), "nameserver 9.9.9.9\nsearch lan\noptions edns0\n");
