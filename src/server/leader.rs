@@ -53,6 +53,7 @@ pub async fn run_without_agents(api: ApiServer, settings: Settings) {
         changes,
         liveness,
         settings: Arc::new(settings),
+        reached: Arc::new(|_| true),
         events: Arc::default(),
     };
     let mut tasks = JoinSet::new();

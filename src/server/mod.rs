@@ -330,6 +330,7 @@ async fn start_api(
     let desk = authority::Desk { store: shared.objects.clone(), view: view.clone(), beats: beats.clone() };
     let for_nodes = Arc::new(node_api::NodeClients::new(shared.clone(), api.clone(), desk));
     let board = Board::default();
+    let reached = Arc::new(board.reached(view.clone(), beats.clone()));
     let (told, of, all, from, heard) = (board.clone(), view.clone(), whole(shared), changes.clone(), beats.clone());
     let keeping = move || told.clone().keep(of.clone(), all.clone(), from.subscribe(), heard.clone());
     tokio::spawn(supervise::forever("fleet", keeping));
@@ -357,7 +358,7 @@ async fn start_api(
             pod_ranges: shared.ranges.pods.clone(),
         };
         let (name, bundles) = (options.name.clone(), shared.authority.bundles());
-        let candidate = Candidate { name, api: api.clone(), view, changes, settings, bundles };
+        let candidate = Candidate { reached, name, api: api.clone(), view, changes, settings, bundles };
         tokio::spawn(leader::run(candidate, (beats, renewals), drivers::dial(calls), shared.clone()));
     }
     Ok(api)

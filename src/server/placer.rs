@@ -260,6 +260,7 @@ mod tests {
                 changes,
                 liveness,
                 settings: settings.into(),
+                reached: Arc::new(|_| true),
                 events: Arc::default(),
             },
             uids,

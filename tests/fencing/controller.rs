@@ -59,6 +59,7 @@ fn plan(state: &NodeLiveness, is_marked: bool) -> Plan {
             pod_ranges,
         },
         liveness: &Liveness([("n".into(), state.clone()), ("other".into(), NodeLiveness::Live)].into()),
+        reached: &|_| true,
         usage: &Default::default(),
     };
     let controller = CONTROLLERS.iter().find(|controller| controller.name() == "nodes").expect("a controller");

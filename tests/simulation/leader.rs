@@ -95,6 +95,7 @@ impl Leader {
             changes: world.servers[server].changes.clone(),
             liveness,
             settings: world.settings.clone(),
+            reached: Arc::new(|_| true),
             events: Arc::default(),
         };
         let worker = |controller: &&'static dyn skiff_reconcile::Controller| {

@@ -14,6 +14,9 @@ use tokio::sync::{broadcast, watch};
 /// While a deletion waits for acknowledgements, it is looked at this often even without news: a node may have fallen silent.
 const DRAIN_LOOK: Duration = Duration::from_millis(100);
 
+/// All nodes' acknowledgements are gone through this often at most, however many pods are asked for.
+const COUNT_EVERY: Duration = Duration::from_millis(5);
+
 /// News that concern everyone cost this much at each session, so the more there are, the further apart they come: as many as leave most of a processor free.
 const TO_EACH: Duration = Duration::from_micros(40);
 
@@ -145,6 +148,23 @@ impl Board {
     /// The revision up to which everything is told.
     pub fn revision(&self) -> watch::Receiver<u64> {
         self.inner.revision.subscribe()
+    }
+
+    /// Gives what says of a pod, by its uid, whether every live node has taken in that it is an endpoint. A node that comes later takes nothing back.
+    pub fn reached(&self, view: SharedView, beats: Arc<Beats>) -> impl Fn(&str) -> bool + Send + Sync + use<> {
+        let (inner, counted) = (self.inner.clone(), Mutex::new((0, Instant::now())));
+        move |uid| {
+            let offered_at = inner.interest.read().unwrap_or_else(PoisonError::into_inner).offered_at(uid);
+            let Some(offered_at) = offered_at else { return false };
+            let (acknowledged, at) = &mut *counted.lock().unwrap_or_else(PoisonError::into_inner);
+            if *acknowledged < offered_at && at.elapsed() >= COUNT_EVERY {
+                *at = Instant::now();
+                let view = view.read();
+                let least = beats.least_applied(view.nodes.iter().map(|(key, _)| key.name.as_str()), *at);
+                *acknowledged = least.min(view.revision).max(*acknowledged);
+            }
+            *acknowledged >= offered_at
+        }
     }
 
     /// Keeps the interest in step with the view, until that ends; `whole` gives the objects of which the view knows.

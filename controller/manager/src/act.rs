@@ -136,6 +136,7 @@ fn refused(writing: &Writing, key: &Key, why: &str) -> Vec<Action> {
                 now,
                 settings: &leading.settings,
                 liveness: &liveness,
+                reached: &*leading.reached,
                 usage: &leading.api.usage(),
             },
             key,

@@ -8,7 +8,7 @@ use crate::term::Leading;
 use serde_json::json;
 use skiff_api::kinds;
 use skiff_apiserver::{ApiServer, PatchType, UserInfo};
-use skiff_reconcile::{CONTROLLERS, Liveness, Settings};
+use skiff_reconcile::{CONTROLLERS, Liveness, Reached, Settings};
 use skiff_view::{Changes, SharedView};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +25,7 @@ pub struct Candidate {
     pub api: ApiServer,
     pub view: SharedView,
     pub changes: broadcast::Sender<Changes>,
+    pub reached: Arc<Reached>,
     pub settings: Settings,
     /// The authority's certificates, PEM: every namespace gets them, so a change of them begins everything anew.
     pub bundles: watch::Receiver<String>,
@@ -35,7 +36,7 @@ pub type Judged = Arc<watch::Sender<Arc<Liveness>>>;
 
 /// Runs as long as the process; acts while this server leads. `begin` adds to a term's tasks what is not a controller: they end with the term.
 pub async fn run(candidate: Candidate, begin: impl Fn(&mut JoinSet<()>, &Leading, Judged)) {
-    let Candidate { name, api, view, changes, settings, mut bundles } = candidate;
+    let Candidate { name, api, view, changes, reached, settings, mut bundles } = candidate;
     let mut leadership = api.store().leadership();
     // The roles by which controllers may write are among the first objects of a cluster.
     api.ready().await;
@@ -59,6 +60,7 @@ pub async fn run(candidate: Candidate, begin: impl Fn(&mut JoinSet<()>, &Leading
             view,
             changes,
             liveness,
+            reached: reached.clone(),
             settings,
             events: Arc::default(),
         };

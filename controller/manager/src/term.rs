@@ -3,7 +3,7 @@
 use crate::events::Recorder;
 use skiff_api::bug;
 use skiff_apiserver::{ApiServer, Client, UserInfo};
-use skiff_reconcile::{Liveness, Settings};
+use skiff_reconcile::{Liveness, Reached, Settings};
 use skiff_view::{Changes, SharedView};
 use std::sync::Arc;
 use tokio::sync::{broadcast, watch};
@@ -19,6 +19,7 @@ pub struct Leading {
     pub view: SharedView,
     pub changes: broadcast::Sender<Changes>,
     pub liveness: watch::Receiver<Arc<Liveness>>,
+    pub reached: Arc<Reached>,
     pub settings: Arc<Settings>,
     /// By which events are written.
     pub events: Arc<Recorder>,

@@ -109,7 +109,14 @@ impl Worker {
             let now = self.now();
             let controller = self.writing.controller;
             let Some(key) = self.runner.next(now) else { return (work, false) };
-            let context = Context { view: &view, now, settings: &leading.settings, liveness: &liveness, usage: &usage };
+            let context = Context {
+                view: &view,
+                now,
+                settings: &leading.settings,
+                liveness: &liveness,
+                reached: &*leading.reached,
+                usage: &usage,
+            };
             let planned = supervise::caught(controller.name(), &key, || controller.plan(&context, &key));
             // A key that cannot be planned for is set aside; the others must not wait for it.
             let Ok(Plan { actions, again_at }) = planned else {

@@ -85,6 +85,7 @@ async fn lead(ca: &str, liveness: Liveness) -> Leading {
         changes,
         liveness,
         settings: Arc::new(settings),
+        reached: Arc::new(|_| true),
         events: Arc::default(),
     }
 }

@@ -121,7 +121,11 @@ pub struct Context<'a> {
     pub liveness: &'a Liveness,
     /// What pods use, as nodes told this server.
     pub usage: &'a Usage,
+    pub reached: &'a Reached,
 }
+
+/// Says of a pod, by its uid, whether every live node has taken in that it is an endpoint.
+pub type Reached = dyn Fn(&str) -> bool + Send + Sync;
 
 /// What the operator sets.
 #[derive(Clone, Debug)]

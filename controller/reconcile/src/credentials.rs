@@ -125,6 +125,7 @@ mod tests {
             now: Timestamp::UNIX_EPOCH,
             settings: &settings,
             liveness: &liveness,
+            reached: &|_| true,
             usage: &Default::default(),
         };
         Credentials.plan(&context, &Key::new("d", "s")).actions

@@ -73,7 +73,7 @@ mod tokens;
 mod volumes;
 
 pub use account::{MANAGER, account};
-pub use action::{Action, Context, EventNote, Liveness, NodeLiveness, Plan, PodRange, Settings};
+pub use action::{Action, Context, EventNote, Liveness, NodeLiveness, Plan, PodRange, Reached, Settings};
 pub use controller::{Controller, Reads};
 pub use controllers::CONTROLLERS;
 pub use order::lines;

@@ -195,7 +195,7 @@ mod tests {
         });
         static OTHERS: LazyLock<(Liveness, Usage)> = LazyLock::new(Default::default);
         let (liveness, usage) = &*OTHERS;
-        Context { view, now: Timestamp::UNIX_EPOCH, settings: &SETTINGS, liveness, usage }
+        Context { view, now: Timestamp::UNIX_EPOCH, settings: &SETTINGS, liveness, usage, reached: &|_| true }
     }
 
     /// A namespace that is being deleted and holds these (resource, being deleted), and what is done next.

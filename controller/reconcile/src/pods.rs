@@ -1,10 +1,16 @@
 //! What several controllers ask of pods, or say of them.
 
-use crate::action::{Action, time};
+use crate::action::{Action, Context, time};
 use crate::clock::after;
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Service;
 use serde_json::json;
-use skiff_view::{Key, Pod, Resource};
+use skiff_view::{Key, Labels, Pod, Resource};
+
+/// A node that lives and acknowledges nothing holds up each step of a rollout for so long.
+const UNREACHED_MAX: SignedDuration = SignedDuration::from_secs(5);
+/// Acknowledgements are no news of the view: while one is awaited, it is asked for this often.
+const REACHED_LOOK: SignedDuration = SignedDuration::from_millis(20);
 
 pub fn resource() -> Resource {
     Resource::new("", "v1", "pods")
@@ -26,11 +32,30 @@ pub fn unready_reason(pod: &Pod) -> Option<&str> {
     pod.ready.as_ref().filter(|ready| !ready.holds)?.reason.as_deref()
 }
 
-/// Ready for at least `min_seconds`; if not yet, when it will be.
-pub fn availability(pod: &Pod, min_seconds: i32, now: Timestamp) -> Result<(), Option<Timestamp>> {
+/// Ready for at least `min_seconds`, and reached from every node; if not yet, when it may be.
+pub fn availability(c: &Context<'_>, pod: &Pod, min_seconds: i32) -> Result<(), Option<Timestamp>> {
     let since = ready_since(pod).ok_or(None)?;
     let at = after(since, SignedDuration::from_secs(i64::from(min_seconds.max(0))));
-    if min_seconds <= 0 || at <= now { Ok(()) } else { Err(Some(at)) }
+    if min_seconds > 0 && at > c.now {
+        return Err(Some(at));
+    }
+    // A Service that came later takes nothing back.
+    let awaits = |service: &Service| {
+        selects(service, Some(&pod.labels))
+            && service.metadata.creation_timestamp.as_ref().is_none_or(|made| made.0 <= since)
+    };
+    let is_awaited = c.now.duration_since(since).abs() < UNREACHED_MAX
+        && c.view.services.namespace(&pod.identity.key.namespace).any(|(_, service)| awaits(service))
+        && !(c.reached)(&pod.identity.uid);
+    if is_awaited { Err(Some(after(c.now, REACHED_LOOK))) } else { Ok(()) }
+}
+
+/// Whether pods with these labels stand behind a Service.
+pub fn selects(service: &Service, labels: Option<&Labels>) -> bool {
+    let Some(selector) = service.spec.as_ref().and_then(|s| s.selector.as_ref()).filter(|s| !s.is_empty()) else {
+        return false;
+    };
+    selector.iter().all(|(k, v)| labels.and_then(|l| l.get(k)) == Some(v))
 }
 
 /// Says why a pod ends. A Job's failure policy asks for it.
@@ -84,7 +109,8 @@ mod tests {
             let world = World::of([object("v1", "Pod", "p", json!({"status": {"conditions": [ready]}}))]);
             let pod = world.view.pods.get(&Key::new("d", "p")).unwrap();
             let now = Timestamp::from_second(100).unwrap();
-            let seen = availability(pod, min_seconds, now).map_err(|at| at.map(|t| t.as_second()));
+            let seen = availability(&Context { now, ..world.context() }, pod, min_seconds)
+                .map_err(|at| at.map(|t| t.as_second()));
             assert_eq!(seen, expect, "{status} {since} {min_seconds}");
         };
         let at = "1970-01-01T00:01:30Z";
@@ -94,5 +120,28 @@ mod tests {
         check("True", at, 11, Err(Some(101)));
         check("True", "9999-12-30T00:00:00Z", 0, Ok(()));
         check("False", at, 0, Err(None));
+    }
+
+    /// The pod is Ready since second 100.
+    #[test]
+    fn an_endpoint_is_available_when_all_nodes_know_it() {
+        let check = |what: &str, (app, made): (&str, i64), reached: bool, now: i64, expect: bool| {
+            let second = |second| Timestamp::from_second(second).unwrap();
+            let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": time(second(100))});
+            let pod = json!({"metadata": {"labels": {"app": "a"}}, "status": {"conditions": [ready]}});
+            let service =
+                json!({"metadata": {"creationTimestamp": time(second(made))}, "spec": {"selector": {"app": app}}});
+            let mut world = World::of([object("v1", "Pod", "p", pod), object("v1", "Service", "s", service)]);
+            world.reached = Box::new(move |_| reached);
+            let pod = world.view.pods.get(&Key::new("d", "p")).unwrap();
+            let seen = availability(&Context { now: second(now), ..world.context() }, pod, 0);
+            assert_eq!(seen, if expect { Ok(()) } else { Err(Some(second(now) + REACHED_LOOK)) }, "{what}");
+        };
+        check("all know", ("a", 90), true, 101, true);
+        check("one does not", ("a", 90), false, 101, false);
+        check("one never will", ("a", 90), false, 105, true);
+        check("its node's clock is far ahead", ("a", 0), false, 10, true);
+        check("it is no endpoint", ("b", 90), false, 101, true);
+        check("it was available before its Service came", ("a", 101), false, 101, true);
     }
 }

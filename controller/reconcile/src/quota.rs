@@ -194,6 +194,7 @@ mod tests {
             now: Timestamp::UNIX_EPOCH,
             settings: &settings,
             liveness: &Liveness::default(),
+            reached: &|_| true,
             usage: &Default::default(),
         };
         let plan = Quota.plan(&context, &Key::new("d", "q"));

@@ -14,7 +14,7 @@
 //!
 //! Objects are JSON as users write it; what they leave out is filled in: namespace `d`, a uid that is the name, version 7.
 
-use crate::action::{Action, Context, EventNote, Liveness, NodeLiveness, Plan, Settings};
+use crate::action::{Action, Context, EventNote, Liveness, NodeLiveness, Plan, Reached, Settings};
 use crate::controller::Controller;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -31,6 +31,7 @@ pub struct World {
     pub liveness: Liveness,
     pub settings: Settings,
     pub usage: Usage,
+    pub reached: Box<Reached>,
     objects: BTreeMap<(String, Key), Value>,
 }
 
@@ -89,6 +90,7 @@ impl World {
             liveness: Liveness::default(),
             settings,
             usage: Usage::default(),
+            reached: Box::new(|_| true),
             objects: BTreeMap::new(),
         };
         objects.into_iter().for_each(|object| drop(world.put(object)));
@@ -131,7 +133,14 @@ impl World {
     }
 
     pub fn context(&self) -> Context<'_> {
-        Context { view: &self.view, now: now(), settings: &self.settings, liveness: &self.liveness, usage: &self.usage }
+        Context {
+            view: &self.view,
+            now: now(),
+            settings: &self.settings,
+            liveness: &self.liveness,
+            reached: &*self.reached,
+            usage: &self.usage,
+        }
     }
 
     pub fn plan(&self, controller: &dyn Controller, name: &str) -> Plan {

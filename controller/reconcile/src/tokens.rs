@@ -93,6 +93,7 @@ mod tests {
                     now,
                     settings: &settings,
                     liveness: &Liveness::default(),
+                    reached: &|_| true,
                     usage: &Default::default(),
                 },
                 &key,

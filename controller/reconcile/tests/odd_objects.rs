@@ -33,8 +33,14 @@ fn every_controller_plans_for_odd_objects() {
         }
         let lost = |name: &Key| (name.name.clone(), NodeLiveness::Lost { since: Timestamp::UNIX_EPOCH, lapsed: true });
         let liveness = Liveness(view.nodes.iter().take(1).map(|(key, _)| lost(key)).collect());
-        let context =
-            Context { view: &view, now, settings: &settings, liveness: &liveness, usage: &Default::default() };
+        let context = Context {
+            view: &view,
+            now,
+            settings: &settings,
+            liveness: &liveness,
+            reached: &|_| true,
+            usage: &Default::default(),
+        };
         for controller in CONTROLLERS {
             let concerned = changes.iter().filter(|change| controller.reads().concerns(&change.resource));
             let keys = concerned.flat_map(|change| controller.keys(&view, change)).chain(controller.all(&view));

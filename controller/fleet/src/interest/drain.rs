@@ -31,6 +31,8 @@ struct Served {
     slices: BTreeMap<Key, bool>,
     /// The first revision since which none offers it.
     withdrawn_at: u64,
+    /// The first since which one does.
+    offered_at: Option<u64>,
 }
 
 impl Served {
@@ -81,9 +83,15 @@ impl Drains {
         if was_offered && !served.is_offered() {
             served.withdrawn_at = revision;
         }
+        served.offered_at = served.is_offered().then(|| served.offered_at.unwrap_or(revision));
         if served.slices.is_empty() && !self.there.contains(uid) {
             self.served.remove(uid);
         }
+    }
+
+    /// The revision since which a pod is offered, if it is.
+    pub fn offered_at(&self, uid: &str) -> Option<u64> {
+        self.served.get(uid)?.offered_at
     }
 
     /// A pod runs somewhere.
@@ -143,6 +151,19 @@ mod tests {
     use super::*;
     use serde_json::json;
     use skiff_view::{Resource, View};
+
+    #[test]
+    fn a_pod_is_offered_since_it_last_became_ready() {
+        let mut drains = Drains::default();
+        for (revision, ready, expect) in
+            [(1, false, None), (2, true, Some(2)), (3, true, Some(2)), (4, false, None), (5, true, Some(5))]
+        {
+            let endpoint = json!({"addresses": [], "targetRef": {"uid": "a"}, "conditions": {"ready": ready}});
+            let slice = json!({"addressType": "IPv4", "metadata": {}, "endpoints": [endpoint]});
+            drains.slice(&Key::new("d", "s"), Some(&serde_json::from_value(slice).unwrap()), revision);
+            assert_eq!(drains.offered_at("a"), expect, "{revision}");
+        }
+    }
 
     /// A script of slices (`slice a=ready,b=not`), removals (`gone`) and acknowledgements, each at the next revision; then whether the pod is held.
     #[test]

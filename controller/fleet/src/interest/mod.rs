@@ -190,6 +190,11 @@ impl Interest {
         woken
     }
 
+    /// The revision since which nodes are told that a pod is an endpoint.
+    pub fn offered_at(&self, uid: &str) -> Option<u64> {
+        self.drains.offered_at(uid)
+    }
+
     /// Whether deletions are held back: then acknowledgements matter.
     pub fn is_waiting(&self) -> bool {
         self.drains.is_waiting()

@@ -96,6 +96,6 @@ impl Fleet<'_> {
 
     /// Ready for long enough.
     pub fn is_available(&self, c: &Context<'_>, pod: &Pod) -> bool {
-        pods::availability(pod, self.spec.min_ready_seconds.unwrap_or(0), c.now).is_ok()
+        pods::availability(c, pod, self.spec.min_ready_seconds.unwrap_or(0)).is_ok()
     }
 }

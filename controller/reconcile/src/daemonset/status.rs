@@ -22,7 +22,7 @@ pub fn status(c: &Context<'_>, fleet: &Fleet<'_>, plan: &mut Plan) {
         updated += i32::from(first.is_some_and(|pod| pod.labels.get(HASH) == Some(&fleet.hash)));
         let waits = post.pods.iter().filter(|pod| pods::is_active(pod));
         let states: Vec<_> =
-            waits.map(|pod| pods::availability(pod, fleet.spec.min_ready_seconds.unwrap_or(0), c.now)).collect();
+            waits.map(|pod| pods::availability(c, pod, fleet.spec.min_ready_seconds.unwrap_or(0))).collect();
         available += i32::from(states.iter().any(Result::is_ok));
         states.into_iter().filter_map(|state| state.err().flatten()).for_each(|at| plan.again(at));
     }

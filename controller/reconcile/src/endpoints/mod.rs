@@ -8,6 +8,7 @@ mod slices;
 mod tests;
 
 use crate::action::{Action, Context, Plan};
+use crate::pods::selects;
 use crate::{Controller, Reads};
 use chosen::choose;
 use jiff::Timestamp;
@@ -16,7 +17,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use legacy::{is_ours, legacy_for};
 pub(crate) use mirror::Mirrors;
-use skiff_view::{Change, Key, Labels, Resource, View};
+use skiff_view::{Change, Key, Resource, View};
 use slices::slices_for;
 
 pub(crate) struct EndpointsOfServices;
@@ -112,13 +113,6 @@ fn slices() -> Resource {
 
 fn legacy() -> Resource {
     Resource::new("", "v1", "endpoints")
-}
-
-fn selects(service: &Service, labels: Option<&Labels>) -> bool {
-    let Some(selector) = service.spec.as_ref().and_then(|s| s.selector.as_ref()).filter(|s| !s.is_empty()) else {
-        return false;
-    };
-    selector.iter().all(|(k, v)| labels.and_then(|l| l.get(k)) == Some(v))
 }
 
 fn delete(resource: Resource, meta: &ObjectMeta) -> Action {

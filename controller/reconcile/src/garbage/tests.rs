@@ -81,6 +81,7 @@ fn planned(view: &View, uid: &str) -> Plan {
         now: Timestamp::UNIX_EPOCH,
         settings: &settings,
         liveness: &Liveness::default(),
+        reached: &|_| true,
         usage: &Default::default(),
     };
     Garbage.plan(&context, &uid_key(uid))

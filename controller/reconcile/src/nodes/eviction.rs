@@ -180,7 +180,14 @@ mod tests {
             balancer_pool: Vec::new(),
             pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 16)],
         };
-        let context = Context { view, now, settings: &settings, liveness: &liveness, usage: &Default::default() };
+        let context = Context {
+            view,
+            now,
+            settings: &settings,
+            liveness: &liveness,
+            reached: &|_| true,
+            usage: &Default::default(),
+        };
         let plan = crate::nodes::Nodes.plan(&context, &Key::new("", "n0"));
         (plan.actions.iter().any(|a| matches!(a, Action::Delete { .. })), plan.again_at.is_some())
     }
@@ -259,6 +266,7 @@ mod tests {
                 now,
                 settings: &settings,
                 liveness: &Liveness::default(),
+                reached: &|_| true,
                 usage: &Default::default(),
             };
             let plan = crate::nodes::Nodes.plan(&context, &Key::new("", "n0"));
@@ -295,6 +303,7 @@ mod tests {
             now,
             settings: &settings,
             liveness: &Liveness::default(),
+            reached: &|_| true,
             usage: &Default::default(),
         };
         let taints = |plan: Plan| {

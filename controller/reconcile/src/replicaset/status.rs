@@ -16,7 +16,7 @@ pub fn status(c: &Context<'_>, crew: &Crew<'_>, active: &[Arc<Pod>], terminating
     let labelled = |pod: &Pod| template_labels.iter().all(|(k, v)| pod.labels.get(k) == Some(v));
     let mut available = 0;
     for pod in active {
-        match pods::availability(pod, spec.min_ready_seconds.unwrap_or(0), c.now) {
+        match pods::availability(c, pod, spec.min_ready_seconds.unwrap_or(0)) {
             Ok(()) => available += 1,
             Err(Some(at)) => plan.again(at),
             Err(None) => {}

@@ -29,7 +29,7 @@ impl Crew<'_> {
 
     /// Ready for long enough, and not about to go. Where it only takes time, it is looked at again.
     pub fn serves(&self, c: &Context<'_>, pod: &Pod, plan: &mut Plan) -> bool {
-        match pods::availability(pod, self.spec.min_ready_seconds.unwrap_or(0), c.now) {
+        match pods::availability(c, pod, self.spec.min_ready_seconds.unwrap_or(0)) {
             Ok(()) => !pod.is_deleting(),
             Err(at) => {
                 at.into_iter().for_each(|at| plan.again(at));

@@ -15,8 +15,8 @@ pub fn status(c: &Context<'_>, crew: &Crew<'_>, pods: &[Arc<Pod>], plan: &mut Pl
     let of = |name: &str| count(&|pod| !pod.is_deleting() && pod.labels.get(REVISION).is_some_and(|r| r == name));
     let (all, ready) = (count(&|_| true), count(&|pod| pod.is_ready() && !pod.is_finished()));
     let (updated, wanted) = (of(&crew.updated.name), crew.spec.replicas.unwrap_or(1));
-    let available = count(&|pod| !pod.is_finished() && pods::availability(pod, min_ready, c.now).is_ok());
-    for at in pods.iter().filter_map(|pod| pods::availability(pod, min_ready, c.now).err().flatten()) {
+    let available = count(&|pod| !pod.is_finished() && pods::availability(c, pod, min_ready).is_ok());
+    for at in pods.iter().filter_map(|pod| pods::availability(c, pod, min_ready).err().flatten()) {
         plan.again(at);
     }
     // The whole set is of the new template: from now on that is the one that is there.
