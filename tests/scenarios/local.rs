@@ -9,7 +9,11 @@ use std::process::{Command, Output};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-pub const SKIFF: &str = env!("CARGO_BIN_EXE_skiff");
+/// The program under test: cargo's, or the one that `SKIFF_BINARY` named when the tests were built.
+pub const SKIFF: &str = match option_env!("SKIFF_BINARY") {
+    Some(other) => other,
+    None => env!("CARGO_BIN_EXE_skiff"),
+};
 /// Long enough for a machine on which everything else runs too.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 

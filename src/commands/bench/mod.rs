@@ -14,6 +14,7 @@ mod samples;
 mod scale;
 mod server;
 mod start;
+mod traffic;
 mod up;
 
 use super::cluster::{Cluster, Shape};
@@ -25,7 +26,7 @@ use std::time::Duration;
 /// Measure this machine's clusters
 #[derive(clap::Args, Debug)]
 pub struct BenchArgs {
-    /// What to measure; everything but api, definitions, scale, containers and pods when nothing is named
+    /// What to measure; everything but api, definitions, scale, containers, pods and traffic when nothing is named
     #[arg(value_enum)]
     what: Vec<What>,
     /// How often, in place of each measurement's own number
@@ -82,6 +83,8 @@ enum What {
     Pods,
     /// One server with thousands of fake nodes and their pods
     Scale,
+    /// A million requests through rollouts, drains and deaths of the leader; nine minutes
+    Traffic,
 }
 
 /// Measures, one thing after the other. Whatever happens, clusters go when it ends.
@@ -106,6 +109,7 @@ async fn measure(what: &[What], args: &BenchArgs, table: &mut Table) -> anyhow::
             What::Start => start::measure(runs(50), table).await?,
             What::Containers => containers::measure(runs(200), &args.beside, table).await?,
             What::Pods => pods::measure(runs(1000), table).await?,
+            What::Traffic => traffic::measure(runs(1_000_000), table).await?,
             What::Leader => leader::measure(runs(100), table).await?,
             What::Node => node::measure(runs(20), table).await?,
             What::Idle => idle::measure(Duration::from_secs(args.rest_s), table).await?,

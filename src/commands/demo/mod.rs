@@ -7,7 +7,7 @@
 
 mod acts;
 mod report;
-mod traffic;
+pub(super) mod traffic;
 pub mod world;
 pub mod writer;
 

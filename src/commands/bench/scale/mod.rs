@@ -84,6 +84,7 @@ pub async fn measure(size: Size, table: &mut Table) -> anyhow::Result<()> {
     run.pods(table).await?;
     run.rest(table).await?;
     run.probes(table).await?;
+    run.endpoints(table).await?;
     run.restart(table).await?;
     run.end(table).await
 }
@@ -241,6 +242,24 @@ impl Run {
         };
         let heard = tokio::time::timeout(PROBE_PATIENCE, wait).await;
         Ok((heard.with_context(|| format!("the node of {pod} heard nothing of its change"))??, answered))
+    }
+
+    /// Changes of one endpoint, until every node has heard of them.
+    async fn endpoints(&mut self, table: &mut Table) -> anyhow::Result<()> {
+        let path = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/probe?fieldManager=bench";
+        let (mut line, mut told) = (self.server.api.line().await?, self.counts().slices.subscribe());
+        let (mut heard, whole) = (Samples::default(), Instant::now());
+        for n in 1..=PROBES {
+            let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
+                "metadata": {"name": "probe"}, "endpoints": [{"addresses": [format!("198.19.0.{n}")]}]});
+            let (all, begun) = (*told.borrow() + self.size.nodes, Instant::now());
+            line.call("PATCH", path, "application/apply-patch+yaml", slice.to_string().into()).await?;
+            let wait = tokio::time::timeout(PROBE_PATIENCE, told.wait_for(|count| *count >= all));
+            wait.await.context("a node heard nothing of an endpoint")??;
+            heard.add(begun.elapsed());
+        }
+        table.times("an endpoint changed: every node has heard of it", &heard);
+        self.note(table, &format!("{PROBES} such changes, one after the other"), whole.elapsed(), "")
     }
 
     async fn restart(&mut self, table: &mut Table) -> anyhow::Result<()> {

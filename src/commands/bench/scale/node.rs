@@ -32,6 +32,8 @@ pub struct Counts {
     pub settled: AtomicUsize,
     /// Pods that nodes have.
     pub pods: AtomicUsize,
+    /// How often a node was told of an EndpointSlice.
+    pub slices: watch::Sender<usize>,
     /// Bytes of the objects that nodes were told.
     pub bytes: AtomicU64,
     /// Nodes whose connection has ended, or that were told what they could not read.
@@ -175,6 +177,9 @@ fn hear(pods: &mut Pods, news: &News, common: &Common) -> anyhow::Result<Vec<Up>
     let mut reports = Vec::new();
     for object in &news.objects {
         counts.bytes.fetch_add(object.json.len() as u64, Ordering::Relaxed);
+        if object.resource == "endpointslices" {
+            counts.slices.send_modify(|count| *count += 1);
+        }
         let outcome = pods.take(object, now).with_context(|| format!("reading the pod {}", object.name))?;
         if outcome.came {
             counts.pods.fetch_add(1, Ordering::Relaxed);
