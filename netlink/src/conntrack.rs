@@ -13,6 +13,7 @@ const DELETE: u16 = 2;
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_STATUS: u16 = 3;
+const CTA_STATUS_MASK: u16 = 26;
 /// A packet came back (enum ip_conntrack_status).
 const IPS_SEEN_REPLY: u32 = 1 << 1;
 
@@ -36,13 +37,28 @@ pub struct Flow {
     pub answered: bool,
 }
 
+/// Which flows are looked at.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Among {
+    Udp,
+    /// Since Linux 5.15 the kernel picks these itself, from what may be hundreds of thousands.
+    Unanswered,
+}
+
 /// Deletes the flows of a family that `matches` picks, and says how many.
-pub fn delete(socket: &mut Socket, family: Family, matches: impl Fn(&Flow) -> bool) -> Result<usize> {
+pub fn delete(socket: &mut Socket, family: Family, among: Among, matches: impl Fn(&Flow) -> bool) -> Result<usize> {
     let mut doomed = Vec::new();
     let mut message = Message::new(SUBSYSTEM | GET, 0);
     message.raw(&[family as u8, 0, 0, 0]);
+    if among == Among::Unanswered {
+        message.attr(CTA_STATUS, &[0; 4]).attr(CTA_STATUS_MASK, &IPS_SEEN_REPLY.to_be_bytes());
+    }
+    let is_among = |flow: &Flow| match among {
+        Among::Udp => flow.original.protocol == libc::IPPROTO_UDP as u8,
+        Among::Unanswered => !flow.answered,
+    };
     socket.dump("list the tracked connections", message, |_, payload| {
-        doomed.extend(flow_of(payload).filter(|flow| matches(flow)));
+        doomed.extend(flow_of(payload).filter(|flow| is_among(flow) && matches(flow)));
     })?;
     for flow in &doomed {
         let mut message = Message::new(SUBSYSTEM | DELETE, 0);

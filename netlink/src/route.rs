@@ -174,6 +174,15 @@ impl Rt {
         self.socket.request(&format!("bring device {index} up"), message)
     }
 
+    /// It loses its routes and neighbours. One that is gone is not an error.
+    pub fn set_down(&mut self, index: u32) -> Result<()> {
+        let mut header = header_for(index);
+        header[12..16].copy_from_slice(&UP.to_ne_bytes());
+        let mut message = Message::new(libc::RTM_NEWLINK, 0);
+        message.raw(&header);
+        gone_is_fine(self.socket.request(&format!("take device {index} down"), message))
+    }
+
     /// Holds what a device sends to so many bytes a second, by a token bucket (tc-tbf(8)).
     pub fn set_rate(&mut self, index: u32, bytes_per_second: u64) -> Result<()> {
         const TCA_TBF_PARMS: u16 = 1;

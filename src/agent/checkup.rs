@@ -37,6 +37,7 @@ pub(super) fn route(network: &Network, names: &Names, dir: &Path) -> Router {
         // One at a time: each takes threads, and the others' kernels refuse only so often.
         let (network, names, dir) = &*node.lock().await;
         let mut faults = faults(&read(dir, network));
+        faults.extend(network.shortcoming().map(str::to_owned));
         faults.extend(
             names
                 .server

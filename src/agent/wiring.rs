@@ -125,6 +125,7 @@ pub async fn follow(
     node: String,
     ranges: Vec<Cidr>,
 ) {
+    network.shortcoming().inspect(|said| tracing::warn!("{said}"));
     let mut tables = link.tables();
     let mut derived = Derived::new(node, names.empty.clone(), ranges);
     let mut in_force = InForce::default();

@@ -1,55 +1,86 @@
-//! Measures what a change of one service costs a node among 5,000 of them, up to the transaction for the kernel, which is not sent:
+//! Measures, with the kernel, what Services and policies cost a flow's first packet, and what a change of one endpoint costs a node. As root:
 //! `cargo run --release -p skiff-network --example services`
 
-use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::discovery::v1::EndpointSlice;
-use serde_json::json;
-use skiff_netlink::nft::{Batch, Family};
-use skiff_network::change::change;
-use skiff_network::program::Program;
-use skiff_network::{Cidr, Protected, ServiceState, rules};
-use std::sync::Arc;
-use std::time::Instant;
+#[path = "../tests/packets/nodes.rs"]
+#[expect(dead_code, reason = "the tests use more of it")]
+mod nodes;
 
-const SERVICES: usize = 5_000;
-const CHANGES: usize = 1_000;
+use nodes::{TestPod, open, pod, two_nodes};
+use skiff_netlink::netns;
+use skiff_network::policies::allowed::{Allowed, Line, Peers, Ports};
+use skiff_network::policies::state::{Isolation, Member};
+use skiff_network::rules::{Choice, Endpoint, PortKey, ServicePort};
+use skiff_network::{Overlay, Protocol, ServiceState};
+use std::net::{IpAddr, TcpListener, TcpStream};
+use std::time::{Duration, Instant};
 
-/// A service of three endpoints, of which the last is the `turn`th.
-fn service(number: usize, turn: usize) -> (Service, [Arc<EndpointSlice>; 1]) {
-    let (high, low) = (number / 250, number % 250);
-    let service = json!({"metadata": {"name": format!("s{number}"), "namespace": format!("n{}", number % 50)},
-        "spec": {"clusterIP": format!("10.43.{high}.{low}"), "ports": [{"name": "http", "port": 80}]}});
-    let endpoint = |last: usize| json!({"addresses": [format!("10.42.{}.{last}", number % 250)], "nodeName": "n1"});
-    let slice = json!({"metadata": {"name": "x"}, "addressType": "IPv4", "ports": [{"name": "http", "port": 8080}],
-        "endpoints": [endpoint(1), endpoint(2), endpoint(3 + turn % 200)]});
-    let parsed = (serde_json::from_value(service), serde_json::from_value(slice));
-    (parsed.0.unwrap_or_default(), [Arc::new(parsed.1.unwrap_or_default())])
+fn address(range: u8, number: u16) -> IpAddr {
+    let [high, low] = (number + 256).to_be_bytes();
+    IpAddr::from([10, range, high, low])
 }
 
-pub fn main() -> anyhow::Result<()> {
-    let cluster: Cidr = "10.42.0.0/16".parse().map_err(|error| anyhow::anyhow!("{error}"))?;
-    let (mut state, mut program) = (ServiceState::default(), Program::default());
-    let mut take = |numbers: &[usize], turn: usize| {
-        let services: Vec<_> = numbers.iter().map(|number| service(*number, turn)).collect();
-        let began = Instant::now();
-        for (service, slices) in &services {
-            let name = |name: &Option<String>| name.clone().unwrap_or_default();
-            let (namespace, name) = (name(&service.metadata.namespace), name(&service.metadata.name));
-            state.set(
-                &namespace,
-                &name,
-                rules::ports(service, slices, &rules::Here::node("n1"), &Protected::default()),
-            );
+fn lead(state: &mut ServiceState, number: u16, ip: IpAddr, ports: [u16; 3]) {
+    let key = PortKey { namespace: "d".into(), service: format!("s{number}"), protocol: Protocol::Tcp, port: 80 };
+    let inside = Choice { endpoints: ports.map(|port| Endpoint { ip, port }).into(), elsewhere: false };
+    state.insert(key, ServicePort { cluster_ips: vec![address(43, number)], inside, ..ServicePort::default() });
+}
+
+fn median(mut all: Vec<Duration>) -> Duration {
+    all.sort();
+    all[all.len() / 2]
+}
+
+/// The medians of a whole handshake with each of two addresses, taken in turns. The kernel does all of it within `connect`, so this is processor time too.
+fn handshakes(from: &TestPod, listeners: &[TcpListener], to: [IpAddr; 2]) -> anyhow::Result<[Duration; 2]> {
+    netns::inside_file(&from.namespace, || {
+        let mut took = [Vec::new(), Vec::new()];
+        for turn in 0..2000 {
+            let begun = Instant::now();
+            let _stream = TcpStream::connect((to[turn % 2], 80))?;
+            took[turn % 2].push(begun.elapsed());
+            listeners.iter().for_each(|listener| drop(listener.accept()));
         }
-        let next = program.next(&state, [], cluster);
-        let mut batch = Batch::new(Family::Ipv4, "measured");
-        change(&mut batch, &program, &next);
-        program = next;
-        began.elapsed()
-    };
-    let all: Vec<usize> = (0..SERVICES).collect();
-    println!("{SERVICES} services at once: {:?}", take(&all, 0));
-    let changes = (0..CHANGES).map(|turn| take(&[turn * 7 % SERVICES], turn + 1));
-    println!("one of them changes: {:?}", changes.sum::<std::time::Duration>() / CHANGES as u32);
-    Ok(())
+        Ok(took.map(median))
+    })?
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> anyhow::Result<()> {
+    let [node, _other] = two_nodes("measured", Overlay::Auto).await;
+    let (a, b, c) = (pod(&node, "a", vec![]).await, pod(&node, "b", vec![]).await, pod(&node, "c", vec![]).await);
+    let mut listeners = Vec::new();
+    for (pod, port) in [(&b, 80), (&b, 81), (&b, 82), (&c, 80)] {
+        let listener = netns::inside_file(&pod.namespace, || TcpListener::bind((pod.ip, port)))??;
+        listener.set_nonblocking(true)?;
+        listeners.push(listener);
+    }
+    let mut state = ServiceState::default();
+    for count in [10, 1000, 10_000] {
+        (0..count).for_each(|number| lead(&mut state, number, b.ip, [80, 81, 82]));
+        let begun = Instant::now();
+        node.network.set_services(state.clone()).await?;
+        let (all, mut changes) = (begun.elapsed(), Vec::new());
+        let [direct, led] = handshakes(&a, &listeners, [b.ip, address(43, count - 1)])?;
+        for turn in 0..50 {
+            lead(&mut state, turn * 199 % count, b.ip, [80, 81, 100 + turn]);
+            let begun = Instant::now();
+            node.network.set_services(state.clone()).await?;
+            changes.push(begun.elapsed());
+        }
+        println!(
+            "{count} Services in {all:.1?}; a handshake {led:.1?}, direct {direct:.1?}; one endpoint changes in {:.1?}",
+            median(changes)
+        );
+    }
+    for count in [1, 1000] {
+        let line = Line { peers: Peers::Group("g".into()), ports: Ports::numbers(Protocol::Tcp, 80, 80) };
+        let peers = (1..count).map(|number| address(50, number)).chain([a.ip]).map(|ip| Member { ip, port: 0 });
+        let mut policies = open(&["a", "c"]);
+        policies.set_pod("b", Some(Isolation { ingress: Allowed::together([line]).map(Into::into), egress: None }));
+        policies.change_group("g", &Default::default(), &peers.collect());
+        node.network.set_policies(policies).await?;
+        let [free, isolated] = handshakes(&a, &listeners, [c.ip, b.ip])?;
+        println!("a policy with {count} peers: a handshake {isolated:.1?}, with a pod that has none {free:.1?}");
+    }
+    node.network.teardown().await
 }

@@ -4,6 +4,7 @@
 //! - [`rules::ports`] decides, from a watched Service and its EndpointSlices, what the node should do with traffic to it. Pure.
 //! - [`program`] turns that into nftables chains and map elements, [`change`] two such values into the smallest batch between them. Pure.
 //! - [`policies`] holds pods to their NetworkPolicies, in a table of its own.
+//! - `relay` carries out the same program where the kernel has no nftables.
 //! - `stack` is all of that for one family of addresses: a node has one or two. [`probe`] tries the ways to other nodes.
 //! - [`lease`] hands out pod addresses; [`peers`] decides routes. Pure.
 //!
@@ -25,6 +26,7 @@ pub mod policies;
 pub mod probe;
 pub mod program;
 mod ranges;
+mod relay;
 pub mod rules;
 mod stack;
 

@@ -19,7 +19,7 @@ use crate::policies::state::Policies;
 use crate::probe::{self, Passage, Trial};
 use crate::rules::ServiceState;
 use crate::stack::{Attached, Stack, Wanted};
-use crate::{host_ports, parameters, ranges};
+use crate::{host_ports, parameters, ranges, relay};
 
 /// Within a cluster a connection is answered within this time, or by nobody. Sooner than a client's first repetition (1 s, RFC 6298), so that it
 /// reaches another endpoint.
@@ -80,6 +80,11 @@ impl Network {
     pub fn pods(&self) -> Vec<Pod> {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         inner.wanted.pods.iter().map(|(uid, pod)| Pod { uid: uid.clone(), ips: pod.ips.clone() }).collect()
+    }
+
+    /// What does not hold on this node for want of nftables, and what to do.
+    pub fn shortcoming(&self) -> Option<&'static str> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner).stacks[0].relays().then_some(relay::WARNING)
     }
 
     /// Tells all other nodes there are; opens and closes only the ways that differ.
@@ -219,6 +224,7 @@ impl Inner {
             }
             self.detach(uid)?;
         }
+        ensure!(!self.stacks[0].policies.cannot_hold(uid), "a NetworkPolicy isolates this pod, but {}", relay::WARNING);
         let ips = self.take()?;
         let wire =
             Wire { uid, node: &self.namespace, pod: &namespace, ips: &ips, mtu: self.pod_mtu(), wishes: &wishes };
@@ -268,7 +274,14 @@ impl Inner {
     /// Brings the rules of policies in step with the pods that are here, and then admits those that waited for them.
     fn enforce_policies(&mut self) -> Result<()> {
         self.stacks.iter_mut().try_for_each(|stack| stack.enforce_policies(&self.wanted))?;
-        let is_known = |uid: &str| self.stacks.iter().all(|stack| stack.policies.knows(uid));
+        let is_unheld = |uid: &str| self.stacks[0].policies.cannot_hold(uid);
+        for (uid, pod) in self.wanted.pods.iter_mut().filter(|(uid, _)| is_unheld(uid)) {
+            self.rt.set_down(pod.device)?;
+            if std::mem::take(&mut pod.is_open) {
+                tracing::warn!(uid, "a NetworkPolicy isolates this pod now, but {}", relay::WARNING);
+            }
+        }
+        let is_known = |uid: &str| !is_unheld(uid) && self.stacks.iter().all(|stack| stack.policies.knows(uid));
         let waiting = self.wanted.pods.iter().filter(|(uid, pod)| !pod.is_open && is_known(uid));
         let waiting: Vec<_> = waiting.map(|(uid, pod)| (uid.clone(), pod.device, pod.ips.clone())).collect();
         for (uid, device, ips) in waiting {
@@ -284,7 +297,9 @@ impl Inner {
 
     fn admit(&mut self, uid: &str, device: u32, ips: &[IpAddr]) -> Result<()> {
         self.stacks.iter_mut().try_for_each(|stack| stack.follow_pod(uid, ips, &self.wanted))?;
-        match ips.iter().try_for_each(|ip| pods::open(&mut self.rt, device, *ip)) {
+        // It is down if it could not be held to its policies before.
+        let raised = pods::raise(&mut self.rt, device, ips);
+        match raised.and_then(|()| ips.iter().try_for_each(|ip| pods::open(&mut self.rt, device, *ip))) {
             // A pod that died has taken its wire along.
             Err(error) if error.is_gone() => Ok(()),
             opened => opened.with_context(|| format!("lead packets to pod {uid}")),

@@ -12,7 +12,7 @@ use crate::config::Wishes;
 /// Marks the routes that are ours (rtm_protocol; those above 4 are free for daemons).
 pub const PROTOCOL: u8 = 83;
 /// The node's end of every wire.
-const NODE_MAC: Mac = [0x0e, 0x5c, 0x1f, 0xf0, 0x00, 0x01];
+pub const NODE_MAC: Mac = [0x0e, 0x5c, 0x1f, 0xf0, 0x00, 0x01];
 /// How the names of the node's ends begin.
 pub const DEVICES: &str = "sk";
 const INSIDE: &str = "eth0";
@@ -78,8 +78,7 @@ pub struct Wire<'a> {
 /// Makes the wire. Nothing finds the pod before [`open`]. On failure nothing is left.
 pub fn connect(rt: &mut Rt, wire: &Wire<'_>) -> Result<u32> {
     let name = device_name(wire.uid);
-    let [a, b, c, d] = wire.ips.first().copied().map(folded).unwrap_or_default();
-    let mac = [0x0e, 0x5d, a, b, c, d];
+    let mac = mac(wire.ips);
     let node_end = End { name: &name, mac: Some(NODE_MAC), namespace: None };
     let pod_end = End { name: INSIDE, mac: Some(mac), namespace: Some(wire.pod.as_fd()) };
     rt.add_veth(node_end, pod_end, wire.mtu, &label(wire.uid, wire.ips))?;
@@ -88,8 +87,7 @@ pub fn connect(rt: &mut Rt, wire: &Wire<'_>) -> Result<u32> {
     let index = rt.link(&name)?.ok_or_else(gone)?.index;
     let finish = (|| {
         netns::inside_file(wire.node, || hear_no_router(&name))??;
-        rt.set_up(index)?;
-        wire.ips.iter().try_for_each(|ip| rt.add_neighbour(index, *ip, mac))?;
+        raise(rt, index, wire.ips)?;
         wire.wishes.ingress_bandwidth.map_or(Ok(()), |bits| rt.set_rate(index, bits / 8))?;
         netns::inside_file(wire.pod, || configure_inside(wire))?
     })();
@@ -98,6 +96,17 @@ pub fn connect(rt: &mut Rt, wire: &Wire<'_>) -> Result<u32> {
         return Err(error);
     }
     Ok(index)
+}
+
+fn mac(ips: &[IpAddr]) -> Mac {
+    let [a, b, c, d] = ips.first().copied().map(folded).unwrap_or_default();
+    [0x0e, 0x5d, a, b, c, d]
+}
+
+/// Brings up the node's end of a wire.
+pub fn raise(rt: &mut Rt, index: u32, ips: &[IpAddr]) -> Result<()> {
+    rt.set_up(index)?;
+    ips.iter().try_for_each(|ip| rt.add_neighbour(index, *ip, mac(ips)))
 }
 
 /// A pod that calls itself a router would get the node's own IPv6 traffic (CVE-2020-10749). A kernel without IPv6 has no such parameter.
@@ -134,14 +143,16 @@ fn configure_inside(wire: &Wire<'_>) -> Result<()> {
     let index = inside.index;
     for &ip in wire.ips {
         rt.add_address(Address::host(index, ip, libc::RT_SCOPE_UNIVERSE))?;
-        rt.add_route(&Route::direct(Cidr::host(gateway(ip)), index, libc::RTPROT_STATIC))?;
-        rt.add_neighbour(index, gateway(ip), NODE_MAC)?;
-        rt.add_route(&Route {
-            via: Some(gateway(ip)),
-            ..Route::direct(Cidr::around(ip, 0), index, libc::RTPROT_STATIC)
-        })?;
+        lead_to_node(&mut rt, index, ip)?;
     }
     wire.wishes.egress_bandwidth.map_or(Ok(()), |bits| rt.set_rate(index, bits / 8))
+}
+
+/// At the far end of a wire: everything of this address's family goes to the node.
+pub fn lead_to_node(rt: &mut Rt, index: u32, ip: IpAddr) -> Result<()> {
+    rt.add_route(&Route::direct(Cidr::host(gateway(ip)), index, libc::RTPROT_STATIC))?;
+    rt.add_neighbour(index, gateway(ip), NODE_MAC)?;
+    rt.add_route(&Route { via: Some(gateway(ip)), ..Route::direct(Cidr::around(ip, 0), index, libc::RTPROT_STATIC) })
 }
 
 /// Whether the pod whose namespace this is has the addresses already.

@@ -31,7 +31,7 @@ pub enum ChainId {
 }
 
 impl ChainId {
-    fn protocol(&self) -> Protocol {
+    pub(crate) fn protocol(&self) -> Protocol {
         match self {
             ChainId::Inside(key) | ChainId::Outside(key) | ChainId::Guarded(key) => key.protocol,
             ChainId::Host(protocol, _) => *protocol,
@@ -166,9 +166,19 @@ impl Program {
         self.endpoints.contains_key(&(protocol, endpoint))
     }
 
-    /// Whether `later` lacks an endpoint of this program.
-    pub fn loses_endpoints(&self, later: &Program) -> bool {
-        self.endpoints.diff(&later.endpoints).any(|difference| matches!(difference, DiffItem::Remove(..)))
+    /// The protocols of which `later` lacks an endpoint of this program.
+    pub fn losses(&self, later: &Program) -> BTreeSet<u8> {
+        let lost = self.endpoints.diff(&later.endpoints).filter_map(|difference| match difference {
+            DiffItem::Remove((protocol, _), _) => Some(*protocol),
+            _ => None,
+        });
+        lost.collect()
+    }
+
+    /// The services' addresses, once for each port.
+    pub(crate) fn cluster_ips(&self) -> impl Iterator<Item = IpAddr> {
+        let inside = self.chains.iter().filter(|(id, _)| matches!(id, ChainId::Inside(_)));
+        inside.flat_map(|(_, body)| &body.elements).filter_map(|element| place_of(element).0)
     }
 
     /// Replaces a chain with all that belongs to it.
@@ -260,6 +270,13 @@ fn address_key(ip: IpAddr, protocol: Protocol, port: u16) -> Vec<u8> {
     let mut key = octets(ip);
     key.extend(port_key(protocol, port));
     key
+}
+
+/// The address that an element is for, unless that is any of the node's, and the port.
+pub(crate) fn place_of((_, key): &Element) -> (Option<IpAddr>, u16) {
+    let Some((ip, [_, _, _, _, high, low, _, _])) = key.split_last_chunk() else { return (None, 0) };
+    let ip = <[u8; 4]>::try_from(ip).map(IpAddr::from).or(<[u8; 16]>::try_from(ip).map(IpAddr::from));
+    (ip.ok(), u16::from_be_bytes([*high, *low]))
 }
 
 fn port_key(protocol: Protocol, port: u16) -> Vec<u8> {

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use anyhow::Result;
+use skiff_netlink::conntrack::{self, Among};
 use skiff_netlink::nft::{Batch, Data, Family, Nft};
+use skiff_netlink::octets;
 use skiff_netlink::route::{Address, Route, Rt};
 use skiff_netlink::socket::Socket;
-use skiff_netlink::{conntrack, octets};
 
 use crate::change::change;
 use crate::config::{Config, HostPort, Ranges, inner_address};
@@ -16,6 +17,7 @@ use crate::lease::Pool;
 use crate::pods::{self, PROTOCOL};
 use crate::policies::Enforced;
 use crate::program::Program;
+use crate::relay::Relay;
 use crate::rules::{Endpoint, ServiceState};
 
 /// What the tables are made from, whatever their family.
@@ -46,49 +48,67 @@ pub struct Stack {
     node_ip: IpAddr,
     /// Cluster DNS, where it is of this family: a server of this node answers there for local pods, without any translation.
     dns_ip: Option<IpAddr>,
-    nft: Nft,
-    conntrack: Socket,
+    engine: Engine,
     /// What the kernel holds; none when that is not known: an earlier process wrote it, or a change failed.
     programmed: Option<Program>,
 }
 
+/// Who carries out the program.
+#[derive(Debug)]
+enum Engine {
+    Kernel { nft: Nft, conntrack: Socket },
+    Relay(Box<Relay>),
+}
+
 impl Stack {
-    /// In the calling thread's namespace. Nothing is changed there yet.
+    /// In the calling thread's namespace. No packet goes another way yet.
     pub fn open(ranges: Ranges, config: &Config) -> Result<Stack> {
         let family = Family::of(ranges.pods.base());
+        let node_ip = config.node_ips.iter().copied().find(|ip| family.has(*ip)).unwrap_or(inner_address(ranges.pods));
+        let dns_ip = config.dns_ip.filter(|ip| family.has(*ip));
+        let engine = match Nft::open_if_there()? {
+            Some(nft) => Engine::Kernel { nft, conntrack: Socket::netfilter()? },
+            None => Engine::Relay(Box::new(Relay::start(node_ip, dns_ip)?)),
+        };
         Ok(Stack {
             ranges,
             family,
             pool: Pool::new(ranges.pods),
             policies: Enforced::open(family)?,
-            node_ip: config.node_ips.iter().copied().find(|ip| family.has(*ip)).unwrap_or(inner_address(ranges.pods)),
-            dns_ip: config.dns_ip.filter(|ip| family.has(*ip)),
-            nft: Nft::open()?,
-            conntrack: Socket::netfilter()?,
+            node_ip,
+            dns_ip,
+            engine,
             programmed: None,
         })
+    }
+
+    pub fn relays(&self) -> bool {
+        matches!(self.engine, Engine::Relay(_))
     }
 
     /// Gives the node its own addresses and routes, and a table unless an earlier process left one.
     pub fn begin(&mut self, rt: &mut Rt, loopback: u32, uplink: u32, wanted: &Wanted) -> Result<()> {
         self.addresses(loopback).try_for_each(|address| rt.add_address(address))?;
         // Pods here that are not there are refused at once rather than sent to the default gateway.
-        rt.add_route(&Route {
-            device: None,
-            kind: libc::RTN_UNREACHABLE,
-            ..Route::direct(self.ranges.pods, 0, PROTOCOL)
-        })?;
+        let nowhere = |to| Route { device: None, kind: libc::RTN_UNREACHABLE, ..Route::direct(to, 0, PROTOCOL) };
+        rt.add_route(&nowhere(self.ranges.pods))?;
+        let Engine::Kernel { nft, .. } = &mut self.engine else {
+            return Ok(rt.add_route(&nowhere(self.ranges.services))?);
+        };
         // The node's own packets need a route before rules see them; none takes it. For IPv6, one to the loopback means "unreachable".
         let device = if self.family == Family::Ipv4 { loopback } else { uplink };
         rt.add_route(&Route { source: Some(self.node_ip), ..Route::direct(self.ranges.services, device, PROTOCOL) })?;
-        if self.nft.has_table(self.family, TABLE)? { Ok(()) } else { self.rebuild(wanted) }
+        if nft.has_table(self.family, TABLE)? { Ok(()) } else { self.rebuild(wanted) }
     }
 
     /// Takes addresses and tables away.
     pub fn end(&mut self, rt: &mut Rt, loopback: u32) -> Result<()> {
         self.addresses(loopback).try_for_each(|address| rt.delete_address(address))?;
         (self.programmed, self.pool) = (None, Pool::new(self.ranges.pods));
-        self.nft.drop_table(self.family, TABLE)?;
+        match &mut self.engine {
+            Engine::Kernel { nft, .. } => nft.drop_table(self.family, TABLE)?,
+            Engine::Relay(relay) => relay.end()?,
+        }
         self.policies.drop_table()
     }
 
@@ -130,37 +150,40 @@ impl Stack {
 
     /// From what the kernel holds to what it should; all anew when that is not known. True when endpoints went away, or may have.
     pub fn reprogram(&mut self, wanted: &Wanted) -> Result<bool> {
-        let lost_endpoints = match self.programmed.clone() {
-            None => self.rebuild(wanted).map(|()| true)?,
+        let udp = libc::IPPROTO_UDP as u8;
+        let losses = match self.programmed.clone().filter(|_| !self.relays()) {
+            None => self.rebuild(wanted).map(|()| [udp].into())?,
             Some(now) => {
                 let next = self.program(&now, wanted);
                 let mut batch = Batch::new(self.family, TABLE);
                 change(&mut batch, &now, &next);
                 self.commit_or_rebuild("change the service rules", batch, wanted)?;
-                now.loses_endpoints(self.programmed.insert(next))
+                now.losses(self.programmed.insert(next))
             }
         };
-        if lost_endpoints {
-            self.forget_flows(|flow| flow.original.protocol == libc::IPPROTO_UDP as u8)?;
+        if losses.contains(&udp) {
+            self.forget_flows(Among::Udp)?;
         }
-        Ok(lost_endpoints)
+        Ok(!losses.is_empty())
     }
 
     /// Forgets connections that were begun towards an endpoint which is none any more, and that nobody answered. The kernel would keep them for two
     /// minutes, and send there whatever connection uses the same port again.
     pub fn forget_unanswered(&mut self) -> Result<()> {
-        self.forget_flows(|flow| !flow.answered)
+        self.forget_flows(Among::Unanswered)
     }
 
     /// Of the flows that rules of ours sent to a pod, forgets those whose endpoint is none any more.
-    fn forget_flows(&mut self, which: impl Fn(&conntrack::Flow) -> bool) -> Result<()> {
-        let Some(programmed) = &self.programmed else { return Ok(()) };
+    fn forget_flows(&mut self, among: Among) -> Result<()> {
+        let (Some(programmed), Engine::Kernel { conntrack, .. }) = (&self.programmed, &mut self.engine) else {
+            return Ok(());
+        };
         let stale = |flow: &conntrack::Flow| {
             let at = Endpoint { ip: flow.reply.source, port: flow.reply.source_port };
             let sent_there = flow.original.destination != at.ip && self.ranges.cluster.contains(at.ip);
-            sent_there && which(flow) && !programmed.leads_to(flow.original.protocol, at)
+            sent_there && !programmed.leads_to(flow.original.protocol, at)
         };
-        conntrack::delete(&mut self.conntrack, self.family, stale)?;
+        conntrack::delete(conntrack, self.family, among, stale)?;
         Ok(())
     }
 
@@ -172,7 +195,9 @@ impl Stack {
 
     /// Commits a small change; when the kernel refuses, somebody else changed the table, and it is made again as a whole.
     fn commit_or_rebuild(&mut self, what: &str, batch: Batch, wanted: &Wanted) -> Result<()> {
-        if let Err(error) = self.nft.commit(what, batch) {
+        if let Engine::Kernel { nft, .. } = &mut self.engine
+            && let Err(error) = nft.commit(what, batch)
+        {
             tracing::warn!(%error, "the table skiff is not as it was left; it is made again");
             self.rebuild(wanted)?;
         }
@@ -192,7 +217,10 @@ impl Stack {
             batch.add_elements(set, &[(key, Data::None)]);
         }
         change(&mut batch, &Program::default(), &program);
-        self.nft.commit("make the nftables table skiff", batch)?;
+        match &mut self.engine {
+            Engine::Kernel { nft, .. } => nft.commit("make the nftables table skiff", batch)?,
+            Engine::Relay(relay) => relay.follow(&program)?,
+        }
         self.programmed = Some(program);
         Ok(())
     }

@@ -314,6 +314,14 @@ impl Nft {
         Ok(Nft { socket: Socket::netfilter()? })
     }
 
+    /// None on a kernel that has no netfilter by netlink, or no nftables in that.
+    pub fn open_if_there() -> Result<Option<Nft>> {
+        match Nft::open().and_then(|mut nft| nft.has_table(Family::Ipv4, "").map(|_| nft)) {
+            Err(error) if [libc::EPROTONOSUPPORT, libc::EINVAL, libc::EOPNOTSUPP].contains(&error.errno()) => Ok(None),
+            opened => opened.map(Some),
+        }
+    }
+
     /// All of the batch, or nothing and the first refusal.
     pub fn commit(&mut self, what: &str, batch: Batch) -> Result<()> {
         let mark = |kind| {

@@ -15,7 +15,8 @@ use crate::policies::table::TABLE;
 #[derive(Debug)]
 pub struct Enforced {
     family: Family,
-    nft: Nft,
+    /// None: the kernel has none.
+    nft: Option<Nft>,
     /// None: nobody has said yet.
     policies: Option<Policies>,
     /// None: an earlier process wrote it, or a change failed.
@@ -24,8 +25,8 @@ pub struct Enforced {
 
 impl Enforced {
     pub fn open(family: Family) -> Result<Enforced> {
-        let mut nft = Nft::open()?;
-        let is_there = nft.has_table(family, TABLE)?;
+        let mut nft = Nft::open_if_there()?;
+        let is_there = nft.as_mut().map_or(Ok(false), |nft| nft.has_table(family, TABLE))?;
         Ok(Enforced { family, nft, policies: None, in_kernel: (!is_there).then(Program::default) })
     }
 
@@ -39,17 +40,23 @@ impl Enforced {
         self.policies.as_ref().is_some_and(|policies| policies.pod(uid).is_some())
     }
 
+    /// Whether a pod is isolated, and this kernel cannot hold it to that.
+    pub fn cannot_hold(&self, uid: &str) -> bool {
+        let isolation = self.policies.as_ref().filter(|_| self.nft.is_none()).and_then(|policies| policies.pod(uid));
+        isolation.is_some_and(|isolation| isolation.ingress.is_some() || isolation.egress.is_some())
+    }
+
     /// Makes the kernel hold what is to hold for these pods, given by uid and address.
     ///
     /// # Errors
     /// The kernel refuses: then everything is as it was.
     pub fn reach<'a>(&mut self, pods: impl IntoIterator<Item = (&'a str, IpAddr)>) -> Result<()> {
-        let Some(policies) = &self.policies else { return Ok(()) };
+        let (Some(policies), Some(nft)) = (&self.policies, &mut self.nft) else { return Ok(()) };
         let wanted = Program::new(policies, pods);
         if let Some(now) = self.in_kernel.take() {
             let mut batch = Batch::new(self.family, TABLE);
             change(&mut batch, &now, &wanted);
-            match self.nft.commit("change the rules of network policies", batch) {
+            match nft.commit("change the rules of network policies", batch) {
                 Ok(()) => {
                     self.in_kernel = Some(wanted);
                     return Ok(());
@@ -62,7 +69,7 @@ impl Enforced {
         batch.add_table();
         batch.delete_table();
         change(&mut batch, &Program::default(), &wanted);
-        self.nft.commit("make the rules of network policies", batch)?;
+        nft.commit("make the rules of network policies", batch)?;
         self.in_kernel = Some(wanted);
         Ok(())
     }
@@ -70,6 +77,6 @@ impl Enforced {
     /// Takes the table away.
     pub fn drop_table(&mut self) -> Result<()> {
         (self.policies, self.in_kernel) = (None, None);
-        Ok(self.nft.drop_table(self.family, TABLE)?)
+        Ok(self.nft.iter_mut().try_for_each(|nft| nft.drop_table(self.family, TABLE))?)
     }
 }

@@ -1,8 +1,10 @@
 //! Packets between pods, nodes and services, in namespaces that each test makes: two nodes joined by a wire, pods on each, a stranger outside.
 
 mod families;
+mod many;
 mod nodes;
 mod policies;
+mod relayed;
 mod wires;
 
 use std::collections::BTreeMap;

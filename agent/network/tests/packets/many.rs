@@ -1,0 +1,75 @@
+//! Ten thousand Services in the kernel, and what `nft` makes of our rules.
+
+use std::net::IpAddr;
+use std::process::Command;
+
+use skiff_netlink::netns;
+use skiff_network::rules::{Choice, Endpoint, PortKey, ServicePort};
+use skiff_network::{Overlay, Protocol, ServiceState};
+
+use crate::nodes::{Node, may_run, pod, serve, two_nodes};
+use crate::tally;
+
+fn address(number: u16) -> IpAddr {
+    let [high, low] = (number + 256).to_be_bytes();
+    IpAddr::from([10, 43, high, low])
+}
+
+fn lead(state: &mut ServiceState, number: u16, ip: IpAddr, ports: std::ops::Range<u16>) {
+    let key = PortKey { namespace: "d".into(), service: format!("s{number}"), protocol: Protocol::Tcp, port: 80 };
+    let inside = Choice { endpoints: ports.map(|port| Endpoint { ip, port }).collect(), elsewhere: false };
+    state.insert(key, ServicePort { cluster_ips: vec![address(number)], inside, ..ServicePort::default() });
+}
+
+fn nft(node: &Node, words: &str) -> String {
+    let said = netns::inside_file(&node.namespace, || Command::new("nft").arg(words).output().unwrap()).unwrap();
+    assert!(said.status.success() && said.stderr.is_empty(), "nft {words}: {said:?}");
+    String::from_utf8(said.stdout).unwrap()
+}
+
+#[tokio::test]
+async fn ten_thousand_services() {
+    if !may_run("ten_thousand_services") {
+        return;
+    }
+    let [one, _two] = two_nodes("thousands", Overlay::Auto).await;
+    let (a, b) = (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await);
+    (1..=20).for_each(|port| serve(&b.namespace, port, &port.to_string()));
+    let answering = |number, times| tally(&a.namespace, (address(number), 80), times).len();
+    let mut state = ServiceState::default();
+    (0..10_000).for_each(|number| lead(&mut state, number, b.ip, 1..4));
+    one.network.set_services(state.clone()).await.unwrap();
+    assert_eq!([0, 5000, 9999].map(|number| answering(number, 60)), [3; 3]);
+    lead(&mut state, 0, b.ip, 1..2);
+    lead(&mut state, 5000, b.ip, 1..21);
+    one.network.set_services(state).await.unwrap();
+    assert_eq!([answering(0, 20), answering(5000, 500), answering(9999, 60)], [1, 20, 3]);
+}
+
+#[tokio::test]
+async fn nft_reads_our_table_and_finds_its_own_untouched() {
+    if !may_run("nft_reads_our_table") || Command::new("nft").arg("-v").output().is_err() {
+        assert!(std::env::var("CI").as_deref() != Ok("true"), "nft is missing");
+        return eprintln!("skipped: it needs nft (nftables)");
+    }
+    let [one, _two] = two_nodes("judged", Overlay::Auto).await;
+    nft(&one, "add table ip theirs; add chain ip theirs services; add rule ip theirs services tcp dport 9 drop");
+    let (theirs, mut state) = (nft(&one, "list table ip theirs"), ServiceState::default());
+    let empty = nft(&one, "list table ip skiff");
+    lead(&mut state, 1, [10, 42, 2, 7].into(), 1..2);
+    lead(&mut state, 2, [10, 42, 2, 8].into(), 1..21);
+    one.network.set_services(state.clone()).await.unwrap();
+    let all = nft(&one, "list ruleset");
+    for rule in ["10.43.1.1 . tcp . 80", "dnat to 10.42.2.7:1", "numgen random mod 20", "10.42.2.8 . 20", "masquerade"]
+    {
+        assert!(all.contains(rule), "{rule} is not in {all}");
+    }
+    nft(&one, "delete table ip skiff");
+    lead(&mut state, 1, [10, 42, 2, 9].into(), 1..2);
+    one.network.set_services(state).await.unwrap();
+    assert!(nft(&one, "list ruleset").contains("10.42.2.8 . 20"), "the next change mends what somebody took");
+    one.network.set_services(ServiceState::default()).await.unwrap();
+    assert_eq!(nft(&one, "list table ip skiff"), empty);
+    one.network.teardown().await.unwrap();
+    assert_eq!(nft(&one, "list ruleset"), theirs);
+}
