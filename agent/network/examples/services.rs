@@ -19,9 +19,9 @@ fn address(range: u8, number: u16) -> IpAddr {
     IpAddr::from([10, range, high, low])
 }
 
-fn lead(state: &mut ServiceState, number: u16, ip: IpAddr, ports: [u16; 3]) {
+fn lead(state: &mut ServiceState, number: u16, ip: IpAddr, ports: &[u16]) {
     let key = PortKey { namespace: "d".into(), service: format!("s{number}"), protocol: Protocol::Tcp, port: 80 };
-    let inside = Choice { endpoints: ports.map(|port| Endpoint { ip, port }).into(), elsewhere: false };
+    let inside = Choice { endpoints: ports.iter().map(|&port| Endpoint { ip, port }).collect(), elsewhere: false };
     state.insert(key, ServicePort { cluster_ips: vec![address(43, number)], inside, ..ServicePort::default() });
 }
 
@@ -56,19 +56,19 @@ async fn main() -> anyhow::Result<()> {
     }
     let mut state = ServiceState::default();
     for count in [10, 1000, 10_000] {
-        (0..count).for_each(|number| lead(&mut state, number, b.ip, [80, 81, 82]));
+        (0..count).for_each(|number| lead(&mut state, number, b.ip, &[80, 81, 82]));
         let begun = Instant::now();
         node.network.set_services(state.clone()).await?;
         let (all, mut changes) = (begun.elapsed(), Vec::new());
         let [direct, led] = handshakes(&a, &listeners, [b.ip, address(43, count - 1)])?;
         for turn in 0..50 {
-            lead(&mut state, turn * 199 % count, b.ip, [80, 81, 100 + turn]);
+            lead(&mut state, turn / 2 * 199 % count, b.ip, &[80, 81, 82][..2 + usize::from(turn % 2)]);
             let begun = Instant::now();
             node.network.set_services(state.clone()).await?;
             changes.push(begun.elapsed());
         }
         println!(
-            "{count} Services in {all:.1?}; a handshake {led:.1?}, direct {direct:.1?}; one endpoint changes in {:.1?}",
+            "{count} Services in {all:.1?}; a handshake {led:.1?}, direct {direct:.1?}; one endpoint goes or comes in {:.1?}",
             median(changes)
         );
     }

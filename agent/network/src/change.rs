@@ -1,27 +1,34 @@
 //! What leads from one program to another: the smallest transaction between them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use skiff_netlink::nft::{Batch, Chain, Data, Expr, Family, Load, REG, REG_1, Verdict};
 use skiff_netlink::octets;
 
-use crate::layout::{self, HOST_PORTS, NODE_PORTS, REFUSE, SERVICE_IPS};
+use crate::layout::{self, ENDPOINTS, HOST_PORTS, NODE_PORTS, REFUSE, SERVICE_IPS};
 use crate::program::{Affinity, Element, Line, Program};
 use crate::rules::Endpoint;
+
+const MAPS: [&str; 4] = [ENDPOINTS, SERVICE_IPS, NODE_PORTS, HOST_PORTS];
+
+type Entries = BTreeMap<Element, Data>;
 
 /// Adds to `batch` only what differs, in an order in which nothing refers to what is not there.
 pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
     let (mut written, mut dead) = (Vec::new(), Vec::new());
-    for difference in from.chains.diff(&to.chains) {
-        match difference {
-            DiffItem::Add(id, body) => {
+    let mut touched: BTreeSet<_> = differences(&from.claims, &to.claims).map(|(element, _)| element).collect();
+    for (id, bodies) in differences(&from.chains, &to.chains) {
+        touched.extend(bodies.iter().flatten().flat_map(|body| &body.elements));
+        match bodies.map(|body| body.filter(|body| body.plain().is_none())) {
+            [None, Some(new)] => {
                 batch.add_chain(&Chain { name: id.to_string(), hook: None });
-                written.push((id.to_string(), &body.lines, false));
+                written.push((id.to_string(), &new.lines, false));
             }
-            DiffItem::Update { old: (_, old), new: (id, new) } if old.lines != new.lines => {
-                written.push((id.to_string(), &new.lines, true));
-            }
-            DiffItem::Update { .. } => {}
-            DiffItem::Remove(id, _) => dead.push(id.to_string()),
+            [Some(old), Some(new)] if old.lines != new.lines => written.push((id.to_string(), &new.lines, true)),
+            [Some(_), None] => dead.push(id.to_string()),
+            _ => {}
         }
     }
     let mut forgotten = Vec::new();
@@ -32,10 +39,9 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
             DiffItem::Remove(name, _) => forgotten.push(name),
         }
     }
-    let (gone, fresh) = elements(from, to);
-    for map in [SERVICE_IPS, NODE_PORTS, HOST_PORTS] {
-        let gone: Vec<_> = gone.iter().filter(|(of, _)| *of == map).map(|(_, key)| key.clone()).collect();
-        batch.delete_elements(map, &gone);
+    let (before, after) = (entries(from, &touched), entries(to, &touched));
+    for map in MAPS {
+        batch.delete_elements(map, &only_in(&before, &after, map).map(|(key, _)| key).collect::<Vec<_>>());
     }
     for (name, lines, exists) in written {
         if exists {
@@ -45,10 +51,8 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
             write(batch, &name, line);
         }
     }
-    for map in [SERVICE_IPS, NODE_PORTS, HOST_PORTS] {
-        let fresh = fresh.iter().filter(|((of, _), _)| *of == map);
-        let fresh: Vec<_> = fresh.map(|((_, key), verdict)| (key.clone(), Data::Verdict(verdict.clone()))).collect();
-        batch.add_elements(map, &fresh);
+    for map in MAPS {
+        batch.add_elements(map, &only_in(&after, &before, map).collect::<Vec<_>>());
     }
     for name in &dead {
         batch.flush_chain(name);
@@ -59,21 +63,42 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
     forgotten.into_iter().for_each(|name| batch.delete_map(name));
 }
 
-/// The elements that are to be taken out, and those that are to be put in.
-fn elements<'a>(from: &'a Program, to: &'a Program) -> (Vec<&'a Element>, Vec<(&'a Element, Verdict)>) {
-    let (mut gone, mut fresh) = (Vec::new(), Vec::new());
-    for difference in from.claims.diff(&to.claims) {
-        let (element, before, after) = match difference {
-            DiffItem::Add(element, after) => (element, None, after.first()),
-            DiffItem::Update { old: (_, before), new: (element, after) } => (element, before.first(), after.first()),
-            DiffItem::Remove(element, before) => (element, before.first(), None),
-        };
-        if before != after {
-            gone.extend(before.map(|_| element));
-            fresh.extend(after.map(|id| (element, Verdict::Goto(id.to_string()))));
-        }
+/// The keys whose values differ, with the one before and the one after.
+fn differences<'a, K: Ord, V: PartialEq>(
+    from: &'a OrdMap<K, V>,
+    to: &'a OrdMap<K, V>,
+) -> impl Iterator<Item = (&'a K, [Option<&'a V>; 2])> {
+    from.diff(to).map(|difference| match difference {
+        DiffItem::Add(key, after) => (key, [None, Some(after)]),
+        DiffItem::Update { old: (_, before), new: (key, after) } => (key, [Some(before), Some(after)]),
+        DiffItem::Remove(key, before) => (key, [Some(before), None]),
+    })
+}
+
+/// What the maps hold for these elements of a program.
+fn entries(program: &Program, elements: &BTreeSet<&Element>) -> Entries {
+    let mut all = Entries::new();
+    for &element in elements {
+        let Some(id) = program.claims.get(element).and_then(BTreeSet::first) else { continue };
+        let plain = program.chains.get(id).and_then(|body| body.plain());
+        let chain = plain.map_or_else(|| id.to_string(), |endpoints| layout::one_of(endpoints.len()));
+        all.insert(element.clone(), Data::Verdict(Verdict::Goto(chain)));
+        all.extend(
+            numbered(plain.unwrap_or_default()).map(|(nth, to)| ((ENDPOINTS, [element.1.clone(), nth].concat()), to)),
+        );
     }
-    (gone, fresh)
+    all
+}
+
+fn only_in(these: &Entries, others: &Entries, map: &str) -> impl Iterator<Item = (Vec<u8>, Data)> {
+    let differing = these.iter().filter(move |(element, data)| element.0 == map && others.get(element) != Some(data));
+    differing.map(|((_, key), data)| (key.clone(), data.clone()))
+}
+
+/// number from 0 : address . port
+fn numbered(endpoints: &[Endpoint]) -> impl Iterator<Item = (Vec<u8>, Data)> {
+    let value = |to: &Endpoint| Data::Value([&octets(to.ip)[..], &to.port.to_be_bytes(), &[0, 0]].concat());
+    (0u32..).map(|nth| nth.to_ne_bytes().to_vec()).zip(endpoints.iter().map(value))
 }
 
 fn write(batch: &mut Batch, chain: &str, line: &Line) {
@@ -140,15 +165,7 @@ fn balance_rule(batch: &mut Batch, chain: &str, endpoints: &[Endpoint], sticky: 
     if let [only] = endpoints {
         return batch.add_rule(chain, &send_to(*only));
     }
-    let elements: Vec<_> = (0u32..)
-        .zip(endpoints)
-        .map(|(nth, endpoint)| {
-            let mut data = octets(endpoint.ip);
-            data.extend(endpoint.port.to_be_bytes());
-            data.extend([0, 0]);
-            (nth.to_ne_bytes().to_vec(), Data::Value(data))
-        })
-        .collect();
+    let elements: Vec<_> = numbered(endpoints).collect();
     let modulus = elements.len() as u32;
     let set =
         batch.add_anonymous((TYPE_INTEGER, 4), layout::joined(&[batch.family().address(), layout::PORT]), &elements);
@@ -196,8 +213,8 @@ mod tests {
         let (all, one_changed, one_less) =
             (program(&state(200, None)), program(&state(200, Some(7))), program(&state(199, None)));
         assert_eq!(cost(&all, &all), 0);
-        assert_eq!(cost(&all, &one_changed), 2, "flush the chain, add its rule");
-        assert_eq!(cost(&all, &one_less), 3, "delete the element, flush and delete the chain");
-        assert_eq!(cost(&one_less, &all), 3);
+        assert_eq!(cost(&all, &one_changed), 2, "delete one endpoint, add the other");
+        assert_eq!(cost(&all, &one_less), 2, "delete the address and its endpoint");
+        assert_eq!(cost(&one_less, &all), 2);
     }
 }

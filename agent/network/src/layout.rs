@@ -3,7 +3,7 @@
 //! ```text
 //! nat prerouting                                from a pod, by another's address       drop
 //! nat prerouting, nat output  ->  services:  @own-addresses        leave alone (cluster DNS answers here)
-//!                                            address.protocol.port  -> @service-ips   -> a chain a service port
+//!                                            address.protocol.port  -> @service-ips   -> one-of/N -> @endpoints; or a chain of that service port
 //!                                            in the service range   -> refuse
 //!                                            protocol.port on an address of the node -> @node-ports, @host-ports
 //! nat postrouting  ->  postrouting:          a pod that meets itself       source: the node
@@ -25,6 +25,10 @@ use crate::{peers, pods};
 pub const TABLE: &str = "skiff";
 /// address . protocol . port : verdict
 pub const SERVICE_IPS: &str = "service-ips";
+/// address . protocol . port . number from 0 : address . port
+pub const ENDPOINTS: &str = "endpoints";
+/// There is a chain [`one_of`] for up to so many endpoints.
+pub const ONE_OF_MAX: usize = 32;
 /// protocol . port : verdict
 pub const NODE_PORTS: &str = "node-ports";
 /// protocol . port : verdict
@@ -45,6 +49,8 @@ const SERVICES: &str = "services";
 const POSTROUTING: &str = "postrouting";
 /// nft's number for a type, and the bytes that it takes among others.
 const PROTOCOL: (u32, u32) = (12, 4);
+/// That of a mark: nft joins no plain integers.
+const NUMBER: (u32, u32) = (19, 4);
 pub(crate) const PORT: (u32, u32) = (13, 4);
 pub(crate) const DEVICE: (u32, u32) = (41, 16);
 
@@ -87,6 +93,7 @@ pub fn base(batch: &mut Batch, ranges: &Ranges, node_ip: IpAddr) {
         batch.add_chain(&Chain { name: name.to_owned(), hook: Some(hook) });
     }
     refuse(batch);
+    balance(batch);
     services(batch, ranges.services);
     own_sources_only(batch);
     for name in [PREROUTING, "output"] {
@@ -108,6 +115,35 @@ fn own_sources_only(batch: &mut Batch) {
             Expr::Verdict(Verdict::Drop),
         ],
     );
+}
+
+/// The chain of all plain service ports that have so many endpoints. They are elements only, because the kernel goes through all rules when one is added,
+/// and through all maps for each new one.
+pub fn one_of(endpoints: usize) -> String {
+    format!("one-of/{endpoints}")
+}
+
+fn balance(batch: &mut Batch) {
+    let (address, behind) = (batch.family().address(), batch.family().behind(REG_1));
+    batch.add_map(&Map {
+        data: Some(Some(joined(&[address, PORT]))),
+        ..set(ENDPOINTS, &[address, PROTOCOL, PORT, NUMBER])
+    });
+    for count in 1..=ONE_OF_MAX {
+        let name = one_of(count);
+        batch.add_chain(&Chain { name: name.clone(), hook: None });
+        let rule = [
+            Expr::Load(Load::Destination, REG_1),
+            Expr::Load(Load::Protocol, behind),
+            Expr::Load(Load::DestinationPort, behind + 1),
+            Expr::Random { register: behind + 2, modulus: count as u32 },
+            Expr::Lookup { map: ENDPOINTS.to_owned(), from: REG_1, to: REG_1 },
+            Expr::DestinationNat { address: REG_1, port: behind },
+        ];
+        batch.add_rule(&name, &rule);
+        // For a packet that a change has overtaken between the two maps.
+        batch.add_rule(&name, &[Expr::Verdict(if count == 1 { Verdict::Drop } else { Verdict::Goto(one_of(1)) })]);
+    }
 }
 
 fn refuse(batch: &mut Batch) {

@@ -9,8 +9,8 @@
 //! - [`lease`] hands out pod addresses; [`peers`] decides routes. Pure.
 //!
 //! How a packet goes: a pod has one /32 (or /128) address and a default route to a link-local gateway that is only a static neighbour entry; the node has a
-//! /32 route to each pod. No bridge and no ARP take part. A connection's first packet passes chain `services`, where one map lookup finds the chain
-//! of its service port, whatever the number of services; conntrack does the rest.
+//! /32 route to each pod. No bridge and no ARP take part. A connection's first packet passes chain `services`, where one map lookup finds its
+//! service port and another an endpoint, whatever the number of services; conntrack does the rest.
 
 mod announce;
 pub mod change;

@@ -14,7 +14,7 @@ use skiff_netlink::nft::Family;
 use skiff_netlink::{Cidr, octets};
 
 use crate::config::{HostPort, Protocol};
-use crate::layout::{HOST_PORTS, NODE_PORTS, SERVICE_IPS};
+use crate::layout::{HOST_PORTS, NODE_PORTS, ONE_OF_MAX, SERVICE_IPS};
 use crate::rules::{Choice, Endpoint, PortKey, ServicePort, ServiceState};
 
 /// A chain, by what it is for. Where two claim the same address and port, the first in this order keeps it: cluster addresses are allocated, while
@@ -108,7 +108,17 @@ pub type Element = (&'static str, Vec<u8>);
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Body {
     pub lines: Vec<Line>,
-    elements: Vec<Element>,
+    pub(crate) elements: Vec<Element>,
+    /// Nothing but a cluster address leads to it.
+    by_address_only: bool,
+}
+
+impl Body {
+    /// The endpoints of one that needs no chain of its own (`layout::one_of`).
+    pub(crate) fn plain(&self) -> Option<&[Endpoint]> {
+        let [Line::Balance { endpoints, sticky: None }] = self.lines.as_slice() else { return None };
+        (self.by_address_only && endpoints.len() <= ONE_OF_MAX).then_some(endpoints)
+    }
 }
 
 /// All that the table holds beside its layout.
@@ -217,7 +227,11 @@ impl Program {
 
 fn inside(key: &PortKey, port: &ServicePort) -> Body {
     let elements = port.cluster_ips.iter().map(|ip| (SERVICE_IPS, address_key(*ip, key.protocol, key.port)));
-    Body { lines: vec![balance(key, &port.inside, port.sticky)], elements: elements.collect() }
+    Body {
+        lines: vec![balance(key, &port.inside, port.sticky)],
+        elements: elements.collect(),
+        by_address_only: !port.keep_client,
+    }
 }
 
 /// None for a port that is not to be had from outside.
@@ -229,7 +243,11 @@ fn outside(key: &PortKey, port: &ServicePort, cluster_cidr: Cidr) -> Option<Body
     let elements: Vec<_> = external.chain(node_port).collect();
     let first = if port.keep_client { Line::From(cluster_cidr, ChainId::Inside(key.clone())) } else { Line::Mark };
     let is_wanted = !elements.is_empty() || !port.balancer_ips.is_empty();
-    is_wanted.then(|| Body { lines: vec![first, balance(key, &port.outside, port.sticky)], elements })
+    is_wanted.then(|| Body {
+        lines: vec![first, balance(key, &port.outside, port.sticky)],
+        elements,
+        by_address_only: false,
+    })
 }
 
 /// None for a port to which everybody may come.
@@ -237,7 +255,7 @@ fn guarded(key: &PortKey, port: &ServicePort) -> Option<Body> {
     let allowed = port.allowed.as_ref().filter(|_| !port.balancer_ips.is_empty())?;
     let elements = port.balancer_ips.iter().map(|ip| (SERVICE_IPS, address_key(*ip, key.protocol, key.port)));
     let lines = allowed.iter().map(|range| Line::From(*range, ChainId::Outside(key.clone())));
-    Some(Body { lines: lines.chain([Line::Drop]).collect(), elements: elements.collect() })
+    Some(Body { lines: lines.chain([Line::Drop]).collect(), elements: elements.collect(), by_address_only: false })
 }
 
 /// Several pods may have the same port, at different addresses of the node.

@@ -76,6 +76,12 @@ pub enum Expr {
         from: u32,
         to: u32,
     },
+    /// The same of a map that has a name.
+    Lookup {
+        map: String,
+        from: u32,
+        to: u32,
+    },
     /// A random number below the modulus, in this machine's byte order.
     Random {
         register: u32,
@@ -154,6 +160,9 @@ impl Expr {
             }),
             Expr::LookupAnonymous { set, from, to } => lookup(&mut named, "__map%d", *from, &|data| {
                 data.number_be(3, *to).number_be(4, *set);
+            }),
+            Expr::Lookup { map, from, to } => lookup(&mut named, map, *from, &|data| {
+                data.number_be(3, *to);
             }),
             Expr::Random { register, modulus } => named("numgen", &|data| {
                 data.number_be(1, *register).number_be(2, *modulus).number_be(3, 1).number_be(4, 0);

@@ -34,16 +34,16 @@ async fn ten_thousand_services() {
     }
     let [one, _two] = two_nodes("thousands", Overlay::Auto).await;
     let (a, b) = (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await);
-    (1..=20).for_each(|port| serve(&b.namespace, port, &port.to_string()));
+    (1..=40).for_each(|port| serve(&b.namespace, port, &port.to_string()));
     let answering = |number, times| tally(&a.namespace, (address(number), 80), times).len();
     let mut state = ServiceState::default();
     (0..10_000).for_each(|number| lead(&mut state, number, b.ip, 1..4));
     one.network.set_services(state.clone()).await.unwrap();
     assert_eq!([0, 5000, 9999].map(|number| answering(number, 60)), [3; 3]);
     lead(&mut state, 0, b.ip, 1..2);
-    lead(&mut state, 5000, b.ip, 1..21);
+    lead(&mut state, 5000, b.ip, 1..41);
     one.network.set_services(state).await.unwrap();
-    assert_eq!([answering(0, 20), answering(5000, 500), answering(9999, 60)], [1, 20, 3]);
+    assert_eq!([answering(0, 20), answering(5000, 900), answering(9999, 60)], [1, 40, 3]);
 }
 
 #[tokio::test]
@@ -57,13 +57,20 @@ async fn nft_reads_our_table_and_finds_its_own_untouched() {
     let (theirs, mut state) = (nft(&one, "list table ip theirs"), ServiceState::default());
     let empty = nft(&one, "list table ip skiff");
     lead(&mut state, 1, [10, 42, 2, 7].into(), 1..2);
-    lead(&mut state, 2, [10, 42, 2, 8].into(), 1..21);
+    lead(&mut state, 2, [10, 42, 2, 8].into(), 1..41);
     one.network.set_services(state.clone()).await.unwrap();
     let all = nft(&one, "list ruleset");
-    for rule in ["10.43.1.1 . tcp . 80", "dnat to 10.42.2.7:1", "numgen random mod 20", "10.42.2.8 . 20", "masquerade"]
-    {
+    for rule in ["10.43.1.1 . tcp . 80", "10.42.2.7 . 1", "numgen random mod 40", "10.42.2.8 . 20", "masquerade"] {
         assert!(all.contains(rule), "{rule} is not in {all}");
     }
+    // One gets a chain of its own and the other loses it, and back. A change that the kernel refuses would end in a new table, without this chain.
+    nft(&one, "add chain ip skiff witness");
+    for ends in [[41, 3], [2, 41]] {
+        lead(&mut state, 1, [10, 42, 2, 7].into(), 1..ends[0]);
+        lead(&mut state, 2, [10, 42, 2, 8].into(), 1..ends[1]);
+        one.network.set_services(state.clone()).await.unwrap();
+    }
+    nft(&one, "delete chain ip skiff witness");
     nft(&one, "delete table ip skiff");
     lead(&mut state, 1, [10, 42, 2, 9].into(), 1..2);
     one.network.set_services(state).await.unwrap();
