@@ -32,9 +32,12 @@ pub fn own_verbs(local: &Local) -> anyhow::Result<()> {
     said(&["get", "deployment", "verbs", "-o", "jsonpath={.spec.replicas}"], &["2"])?;
     said(&["get", "nodes", "--no-headers"], &["a1", "a2"])?;
     said(&["get", "pods", "none", "--ignore-not-found"], &[])?;
-    said(&["describe", "deployment", "verbs"], &["Name:", "verbs", "Replicas:", "ScalingReplicaSet"])?;
+    // Events come in their own time.
+    let will_say =
+        |words: &[&str], parts: &[&str]| local.until(words, |said| parts.iter().all(|part| said.contains(part)));
+    will_say(&["describe", "deployment", "verbs"], &["Name:", "verbs", "Replicas:", "ScalingReplicaSet"])?;
     let pod = local.run(&["get", "pods", "-l", "app=verbs", "-o", "jsonpath={.items[0].metadata.name}"])?;
-    said(&["describe", "pod", &pod], &["Scheduled", "Started", "skiff.local/demo:latest"])?;
+    will_say(&["describe", "pod", &pod], &["Scheduled", "Started", "skiff.local/demo:latest"])?;
 
     said(&["explain", "pod", &pod], &["If it were placed now", "SIBLINGS", "a1", "a2"])?;
     said(&["exec", &pod, "--", "/skiff", "--version"], &["skiff "])?;

@@ -41,9 +41,19 @@ pub struct Node {
 #[derive(Default)]
 pub struct News {
     pub statuses: BTreeMap<String, PodStatus>,
+    /// `POD waits for REASON`, of all statuses so far: some last a second only.
+    pub waits: Vec<String>,
     pub events: Vec<PodEvent>,
     pub gone: Vec<String>,
     pub volumes_gone: Vec<String>,
+}
+
+impl News {
+    fn status(&mut self, name: String, status: PodStatus) {
+        let reasons = status.container_statuses.iter().flatten().filter_map(|one| one.state.clone()?.waiting?.reason);
+        self.waits.extend(reasons.map(|reason| format!("{name} waits for {reason}")));
+        self.statuses.insert(name, status);
+    }
 }
 
 /// Every pod has the same address, because each is alone in its namespace: loopback stands for the network. It has a bug: the first pod named
@@ -154,7 +164,7 @@ impl Node {
             while let Some(report) = receiver.recv().await {
                 let mut news = kept.lock().unwrap();
                 match report {
-                    Report::PodStatus { name, status, .. } => drop(news.statuses.insert(name, *status)),
+                    Report::PodStatus { name, status, .. } => news.status(name, *status),
                     Report::Event(event) => news.events.push(event),
                     Report::Pressure(_) => {}
                     Report::PodGone { name, .. } => news.gone.push(name),

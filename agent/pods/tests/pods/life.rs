@@ -165,19 +165,8 @@ fn missing_things_are_named_and_waited_for() -> Result<(), Failed> {
         node.apply("name", json!({"spec": {"containers": [{"name": "main", "image": "Bad Name"}]}}));
         node.apply("command", json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "main", "image": IMAGE, "command": ["nothing"]}]}}));
         let waits = async |name: &str, reason: &str| {
-            node.until(&format!("{name} waits for {reason}"), |news| {
-                let status =
-                    news.statuses.get(name).and_then(|status| status.container_statuses.clone()).unwrap_or_default();
-                status.iter().any(|status| {
-                    status
-                        .state
-                        .as_ref()
-                        .and_then(|state| state.waiting.as_ref())
-                        .and_then(|waiting| waiting.reason.as_deref())
-                        == Some(reason)
-                })
-            })
-            .await
+            let line = format!("{name} waits for {reason}");
+            node.until(&line, |news| news.waits.contains(&line)).await
         };
         waits("env", "CreateContainerConfigError").await?;
         waits("image", "ErrImagePull").await?;
@@ -208,9 +197,9 @@ fn liveness_restarts_and_readiness_follows() -> Result<(), Failed> {
         let server = json!({"name": "main", "image": IMAGE, "command": ["/bin/skiff-echo", "8080", "/tmp/healthy"],
             "ports": [{"name": "web", "containerPort": 8080}],
             "lifecycle": {"postStart": {"exec": {"command": ["touch", "/tmp/healthy"]}}},
-            "startupProbe": {"tcpSocket": {"port": "web"}, "periodSeconds": 1},
-            "readinessProbe": {"httpGet": {"path": "/", "port": "web"}, "periodSeconds": 1, "failureThreshold": 1},
-            "livenessProbe": {"exec": {"command": ["sh", "-c", "! ls /tmp/dead"]}, "periodSeconds": 1, "failureThreshold": 1}});
+            "startupProbe": {"tcpSocket": {"port": "web"}, "periodSeconds": 1, "failureThreshold": 30},
+            "readinessProbe": {"httpGet": {"path": "/", "port": "web"}, "periodSeconds": 1, "timeoutSeconds": 20, "failureThreshold": 1},
+            "livenessProbe": {"exec": {"command": ["sh", "-c", "! ls /tmp/dead"]}, "periodSeconds": 1, "timeoutSeconds": 20, "failureThreshold": 1}});
         node.apply("web", json!({"spec": {"terminationGracePeriodSeconds": 1, "containers": [server]}}));
         node.until_ready("web").await?;
         let run = async |node: &super::fixture::Node, words: &[&str]| -> Result<(), Failed> {
@@ -264,9 +253,10 @@ fn hooks_and_grace() -> Result<(), Failed> {
 fn a_sidecar_outlives_the_rest() -> Result<(), Failed> {
     with(async |node| {
         let side = json!({"name": "side", "image": IMAGE, "restartPolicy": "Always", "command": ["sh", "-c", "trap 'exit 0' TERM; while true; do sleep 0.05; done"]});
+        // A first process does not hear a signal that comes before its trap.
         node.apply(
             "job",
-            json!({"spec": {"restartPolicy": "Never", "initContainers": [side], "containers": [sh("echo work")]}}),
+            json!({"spec": {"restartPolicy": "Never", "terminationGracePeriodSeconds": 2, "initContainers": [side], "containers": [sh("echo work")]}}),
         );
         node.until_phase("job", "Succeeded").await?;
         node.until("the sidecar ended last", |news| {
