@@ -4,9 +4,10 @@ use super::tables::Tables;
 use k8s_openapi::api::core::v1::{Secret, Service, ServicePort};
 use skiff_api::ingress;
 use skiff_ingress::certificates::Pair;
-use skiff_ingress::{Backend, Certificates, Port, Routes, Speaks, Table, Target};
+use skiff_ingress::{Backend, Routes, Speaks, Table};
 use skiff_network::rules;
 use skiff_pods::Key;
+use skiff_routing::{Port, Target};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,13 +19,15 @@ pub fn follow(table: &mut Table, before: &Tables, now: &Tables, services: &BTree
         *table = Table::default();
         return;
     }
-    let is_rerouted = before.ingresses != now.ingresses || !serves(before, node);
+    let is_rerouted = before.ingresses != now.ingresses || before.routing != now.routing || !serves(before, node);
     if is_rerouted {
-        table.routes = Arc::new(Routes::new(now.ingresses.values().map(|ingress| &**ingress)));
+        table.routes =
+            Arc::new(Routes::new(now.ingresses.values().map(Arc::as_ref), now.routing.values().map(Arc::as_ref)));
         table.keep_targets();
     }
-    if is_rerouted || has_other_secrets(before, now) {
-        table.certificates = Arc::new(certificates(&table.routes, now));
+    if is_rerouted || before.desired.secrets.differences(&now.desired.secrets).next().is_some() {
+        let secret = |namespace: &str, name: &str| pair(now.desired.secrets.get(&(namespace.into(), name.into()))?);
+        table.certificates = Arc::new(table.certificates.next(&table.routes, secret));
     }
     let routes = table.routes.clone();
     for target in routes.targets() {
@@ -40,20 +43,6 @@ fn serves(tables: &Tables, node: &str) -> bool {
     node.is_some_and(|node| !ingress::ports(node).is_empty())
 }
 
-/// Whether a Secret changed that an Ingress names.
-fn has_other_secrets(before: &Tables, now: &Tables) -> bool {
-    let mut changed = before.desired.secrets.differences(&now.desired.secrets).map(|(key, ..)| key);
-    changed.any(|(namespace, name)| {
-        now.ingresses.namespace(namespace).any(|found| ingress::secrets(found).any(|secret| secret == name))
-    })
-}
-
-fn certificates(routes: &Routes, now: &Tables) -> Certificates {
-    Certificates::new(routes, now.ingresses.values().map(|ingress| &**ingress), |namespace, name| {
-        pair(now.desired.secrets.get(&(namespace.to_owned(), name.to_owned()))?)
-    })
-}
-
 fn pair(secret: &Secret) -> Option<Pair> {
     let part = |name: &str| secret.data.as_ref()?.get(name).map(|bytes| bytes.0.clone());
     Some(Pair { certificate: part("tls.crt")?, key: part("tls.key")? })
@@ -67,7 +56,13 @@ fn backend(target: &Target, service: &Key, now: &Tables) -> Option<Backend> {
 }
 
 fn port<'s>(service: &'s Service, wanted: &Port) -> Option<&'s ServicePort> {
-    let mut ports = service.spec.as_ref()?.ports.iter().flatten();
+    let mut ports = service
+        .spec
+        .as_ref()?
+        .ports
+        .iter()
+        .flatten()
+        .filter(|port| port.protocol.as_deref().is_none_or(|is| is == "TCP"));
     ports.find(|port| match wanted {
         Port::Number(number) => port.port == i32::from(*number),
         Port::Name(name) => port.name.as_ref() == Some(name),
@@ -96,7 +91,7 @@ mod tests {
             let node = json!({"metadata": {"labels": labels, "annotations": {PORTS: "80,443"}}});
             now.apply(&[object("nodes", "n", node)], 2, false);
             follow(&mut table, &before, &now, &BTreeSet::new(), "n");
-            assert_eq!(!table.routes.is_empty(), expect, "{labels}");
+            assert_eq!(table.routes.has_ingresses(), expect, "{labels}");
         };
         check(json!({}), true);
         check(json!({EXCLUDED: ""}), false);

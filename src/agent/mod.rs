@@ -171,7 +171,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let pods = Pods::start(config, deps, statics.level(), reports_in).await?;
     let ranges = wiring::ranges(&welcome);
     let names = names::start(&welcome, &options.network.dns_upstream).await?;
-    let outside = outside::start(options.ingress, options.network.ingress_proxy_protocol_from.clone())?;
+    let outside = outside::start(options.ingress, options.network.ingress_proxy_protocol_from.clone());
+    let proxy = outside.clone();
     tokio::spawn(outside.clone().tell(link.clone()));
     tokio::spawn(statics.clone().report(reports));
     let checkup = checkup::route(&network, &names, &dir);
@@ -186,6 +187,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     tokio::spawn(images::tell(runtime.images().clone(), link.clone()));
     tracing::info!(node = options.node, ?node_ips, pod_cidr = welcome.pod_cidr, "this node runs");
     futures_util::future::select(pin!(machine::wait_for_signal()), pin!(shutdown::serve(&pods, &link))).await;
+    proxy.drain().await;
     link.goodbye().await;
     Ok(())
 }

@@ -25,6 +25,8 @@ pub struct Tables {
     pub nodes: Objects<Node>,
     /// Those that this cluster's nodes serve.
     pub ingresses: Objects<Ingress>,
+    /// What the servers made of Gateways and their routes.
+    pub routing: Objects<skiff_routing::Part>,
     /// Those that isolate pods of this node.
     pub policies: Objects<NetworkPolicy>,
     /// The addresses of the pods that these name as peers: by the group's name, and that of the node on which they are.
@@ -97,6 +99,7 @@ impl Tables {
             keep_named(&mut self.slices, "endpointslices", objects);
             keep_named(&mut self.nodes, "nodes", objects);
             keep_named(&mut self.ingresses, "ingresses", objects);
+            keep_named(&mut self.routing, skiff_routing::RESOURCE, objects);
             keep_named(&mut self.policies, "networkpolicies", objects);
             keep_named(&mut self.peers, "peers", objects);
         }
@@ -111,6 +114,7 @@ impl Tables {
                 "endpointslices" => set(&mut self.slices, object, |_, _| ()),
                 "nodes" => set(&mut self.nodes, object, |_, _| ()),
                 "ingresses" => set(&mut self.ingresses, object, |_, _| ()),
+                skiff_routing::RESOURCE => set(&mut self.routing, object, |_, _| ()),
                 "networkpolicies" => set(&mut self.policies, object, |_, _| ()),
                 // Without the name of a node it is the group itself, whose parts are told of by themselves.
                 "peers" if object.name.is_empty() && object.json.is_empty() => {

@@ -1,7 +1,7 @@
 //! What the leader of this process's store does beside its controllers: it schedules pods, judges heartbeats, issues certificates and calls volume drivers.
 
 use super::judge::{JUDGE_EVERY, Judge};
-use super::{Shared, certify, scheduling};
+use super::{Shared, acme, certify, scheduling};
 use jiff::Timestamp;
 use skiff_apiserver::ApiServer;
 use skiff_drivers::Dial;
@@ -29,6 +29,8 @@ pub async fn run(
         let (shared, of) = (shared.clone(), leading.clone());
         let certifying = move || certify::run(of.clone(), shared.clone());
         tasks.spawn(supervise::forever("certify", certifying));
+        let (heard, of) = (beats.clone(), leading.clone());
+        tasks.spawn(supervise::forever("acme", move || acme::run(of.clone(), heard.clone())));
         let (dial, of) = (dial.clone(), leading.clone());
         tasks.spawn(supervise::forever("drivers", move || skiff_drivers::run(of.clone(), dial.clone())));
         schedule(tasks, leading);

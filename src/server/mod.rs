@@ -5,6 +5,7 @@
 //!                \-> fleet (gRPC from agents) <----------------/
 //! ```
 
+mod acme;
 mod authority;
 mod certify;
 mod descriptors;

@@ -14,6 +14,9 @@ pub const ELSEWHERE: &[(&str, &[&str])] = &[
     ("api/src/aggregation/resources.rs", &[]),
     ("controller/apiserver/src/aggregate/survey.rs", &["serverRelativeURL"]),
     ("src/commands/kube/discovery.rs", &["singularResource", "responseKind.kind"]),
+    // The Gateway API, whose kinds are defined on demand.
+    ("controller/reconcile/src/outside/gateway", &[]),
+    ("controller/reconcile/src/outside/acme.rs", &["tls.certificateRefs"]),
     // Tables, as the API prints lists.
     ("src/commands/kube/get.rs", &["rows"]),
     ("src/commands/kube/output.rs", &["columnDefinitions", "rows", "object.metadata", "cells"]),

@@ -157,6 +157,8 @@ fn main() {
         real("policies: always_in_force", policies::always),
         real("policies: a_thousand", policies::many),
         work("outside: ingresses", outside::ingresses::all),
+        work("outside: gateways_and_acme", outside::gateways::all)
+            .with_ignored_flag(!(busybox && kubectl && outside::gateways::is_here())),
         work("outside: load_balancers", outside::balancers::all),
         work("pods: debug", debug::pod),
         work("pods: debug_node", debug::node),

@@ -16,6 +16,8 @@ pub enum Answer {
     /// A pod's, which is busy with it until its end.
     Streamed {
         body: Incoming,
+        /// When it is cut off.
+        deadline: Option<Pin<Box<tokio::time::Sleep>>>,
         _busy: Busy,
         _visit: Option<Visit>,
     },
@@ -24,24 +26,29 @@ pub enum Answer {
 
 impl Answer {
     /// The client's request is under way until its answer has been sent.
-    pub fn during(self, visit: Visit) -> Answer {
-        match self {
-            Answer::Streamed { body, _busy: busy, .. } => Answer::Streamed { body, _busy: busy, _visit: Some(visit) },
-            own => own,
+    pub fn during(mut self, visit: Option<Visit>) -> Answer {
+        if let Answer::Streamed { _visit: held, .. } = &mut self {
+            *held = visit;
         }
+        self
     }
 }
 
 impl Body for Answer {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = Box<dyn std::error::Error + Send + Sync>;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         match &mut *self {
-            Answer::Streamed { body, .. } => Pin::new(body).poll_frame(context),
+            Answer::Streamed { body, deadline, .. } => {
+                if deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(context).is_ready()) {
+                    return Poll::Ready(Some(Err("the answer takes longer than its route allows".into())));
+                }
+                Pin::new(body).poll_frame(context).map_err(Into::into)
+            }
             Answer::Own(words) => Poll::Ready(words.take().map(|words| Ok(Frame::data(words)))),
         }
     }

@@ -1,16 +1,18 @@
-//! Which certificate a name has: what the `tls` of Ingresses says, with the Secrets that it names.
+//! Which certificate a name has: one of those in the Secrets that its site names.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use k8s_openapi::api::networking::v1::Ingress;
+use rustls::SignatureScheme;
+use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 
-use crate::hosts::{names, oldest_first, with_tls};
 use crate::routes::Routes;
+use crate::site::Site;
 
 /// A certificate with those that lead to its authority, and its key; PEM, as a Secret of the type `kubernetes.io/tls` has them.
 #[derive(Clone, PartialEq, Eq)]
@@ -19,10 +21,10 @@ pub struct Pair {
     pub key: Vec<u8>,
 }
 
-/// By host: one as it is, `*.` before the rest of one, or nothing for any.
+/// By their Secrets.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Certificates {
-    hosts: BTreeMap<String, Arc<Certificate>>,
+    secrets: BTreeMap<String, Arc<Certificate>>,
     /// Why Secrets (`NAMESPACE/NAME`) are of no use.
     pub refused: BTreeMap<String, String>,
 }
@@ -58,51 +60,46 @@ fn read(pair: &Pair) -> Result<CertifiedKey, String> {
     CertifiedKey::from_der(chain, key, &provider).map_err(|error| format!("tls.crt and tls.key do not fit: {error}"))
 }
 
+fn is_for(key: &CertifiedKey, name: &str) -> bool {
+    let parsed = key.cert.first().and_then(|own| ParsedCertificate::try_from(own).ok());
+    parsed.zip(ServerName::try_from(name).ok()).is_some_and(|(own, name)| verify_server_name(&own, &name).is_ok())
+}
+
 impl Certificates {
-    /// Each host gets the certificate that the namespace which has it by `routes` names. `secret` gives the pair in a Secret, by namespace and name.
-    pub fn new<'a>(
-        routes: &Routes,
-        ingresses: impl IntoIterator<Item = &'a Ingress>,
-        secret: impl Fn(&str, &str) -> Option<Pair>,
-    ) -> Certificates {
+    /// Those that `routes` name; what is as in these is not read again. `secret` gives the pair in a Secret, by namespace and name.
+    pub fn next(&self, routes: &Routes, secret: impl Fn(&str, &str) -> Option<Pair>) -> Certificates {
         let mut all = Certificates::default();
-        for ingress in oldest_first(ingresses) {
-            let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
-            let mut hosts_of: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-            for (host, name) in with_tls(ingress) {
-                if let Some(name) = name.filter(|_| routes.is_of(&host, namespace)) {
-                    hosts_of.entry(name).or_default().push(host);
-                }
-            }
-            for (name, hosts) in hosts_of {
-                let pair =
-                    secret(namespace, name).ok_or_else(|| "it is not there, or has no tls.crt and tls.key".into());
-                match pair.and_then(|pair| read(&pair).map(|ready| Certificate { pair, ready: ready.into() })) {
-                    Ok(certificate) => all.add(hosts, certificate),
-                    Err(why) => drop(all.refused.insert(format!("{namespace}/{name}"), why)),
-                }
+        for place in routes.secrets() {
+            let pair = place.split_once('/').and_then(|(namespace, name)| secret(namespace, name));
+            let certificate = match (pair, self.secrets.get(place)) {
+                (None, _) => Err("it is not there, or has no tls.crt and tls.key".into()),
+                (Some(pair), Some(known)) if known.pair == pair => Ok(known.clone()),
+                (Some(pair), _) => read(&pair).map(|ready| Arc::new(Certificate { pair, ready: ready.into() })),
+            };
+            match certificate {
+                Ok(certificate) => drop(all.secrets.insert(place.clone(), certificate)),
+                Err(why) => drop(all.refused.insert(place.clone(), why)),
             }
         }
         all
     }
 
-    fn add(&mut self, hosts: Vec<String>, certificate: Certificate) {
-        let certificate = Arc::new(certificate);
-        for host in hosts {
-            self.hosts.entry(host).or_insert_with(|| certificate.clone());
-        }
-    }
-
-    /// What is shown to who asks for a name; empty: for none.
-    pub fn find(&self, name: &str) -> Option<&Arc<CertifiedKey>> {
-        names(name).iter().find_map(|name| self.hosts.get(&**name)).map(|found| &found.ready)
+    /// What is shown to who asks a site for a name. Of a listener's several it is the first that the client will take.
+    pub(crate) fn find(&self, site: &Site, name: &str, schemes: &[SignatureScheme]) -> Option<&Arc<CertifiedKey>> {
+        let mut all = site.secrets.iter().filter_map(|place| Some(&self.secrets.get(place)?.ready));
+        let has_choice = site.protocol.is_some() && site.secrets.len() > 1;
+        let best = all.clone().find(|one| has_choice && is_for(one, name) && one.key.choose_scheme(schemes).is_some());
+        best.or_else(|| all.next())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::routes::Entry;
+    use k8s_openapi::api::networking::v1::Ingress;
     use serde_json::{Value, json};
+    use skiff_routing::{Listener, Part, Protocol, Transport};
 
     fn pair(host: &str) -> Pair {
         let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
@@ -133,11 +130,15 @@ mod tests {
         // It comes after the other: what it says of that one's host does not count.
         let thief = json!([{"hosts": ["plain.other", "f.other", "g.other"], "secretName": "own"}]);
         let thief = ingress("e", &["plain.other", "f.other"], thief);
-        let routes = Routes::new([&own_one, &thief]);
-        let all = Certificates::new(&routes, [&own_one, &thief], secret);
+        let secrets = vec!["d/own".into(), "d/wild".into()];
+        let several = Listener { port: 443, host: "wild".into(), protocol: Protocol::Https, since: 0, secrets };
+        let routes = Routes::new([&own_one, &thief], &[Part::Listeners(vec![several])]);
+        let all = Certificates::default().next(&routes, secret);
         let of = |pair: &Pair| read(pair).unwrap().cert;
         let check = |name: &str, expect: Option<&Pair>| {
-            assert_eq!(all.find(name).map(|found| found.cert.clone()), expect.map(of), "{name}");
+            let site = routes.site(Entry { port: 443, transport: Transport::Tls, has_ingresses: true }, name);
+            let found = site.and_then(|site| all.find(site, name, &[SignatureScheme::ECDSA_NISTP256_SHA256]));
+            assert_eq!(found.map(|found| found.cert.clone()), expect.map(of), "{name}");
         };
         check("a.example", Some(&own));
         check("b.example", Some(&wild));
@@ -148,11 +149,9 @@ mod tests {
         check("f.other", Some(&own));
         check("g.other", None);
         check("", None);
+        check("wild", Some(&wild));
         assert_eq!(all.refused.keys().collect::<Vec<_>>(), ["d/broken", "d/gone"]);
         assert!(all.refused["d/broken"].contains("do not fit"), "{:?}", all.refused);
-        assert!(
-            all == Certificates::new(&routes, [&own_one, &thief], secret)
-                && all != Certificates::new(&routes, [&own_one, &thief], |_, _| Some(own.clone()))
-        );
+        assert!(all == all.next(&routes, secret) && all != all.next(&routes, |_, _| Some(own.clone())));
     }
 }

@@ -21,11 +21,18 @@ pub struct Bounds {
     pub connections_each: usize,
     /// From its beginning, or from the last answer on, a connection has this long to bring the head of a request (20 s).
     pub head_timeout: Duration,
+    /// For so long a client may take nothing of what is sent to it (120 s).
+    pub stall_timeout: Duration,
 }
 
 impl Default for Bounds {
     fn default() -> Bounds {
-        Bounds { connections: 4096, connections_each: 1024, head_timeout: Duration::from_secs(20) }
+        Bounds {
+            connections: 4096,
+            connections_each: 1024,
+            head_timeout: Duration::from_secs(20),
+            stall_timeout: Duration::from_secs(120),
+        }
     }
 }
 

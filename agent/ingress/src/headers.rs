@@ -4,39 +4,66 @@
 
 use std::net::IpAddr;
 
-use http::header::{
-    CONNECTION, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, TE, TRANSFER_ENCODING, UPGRADE,
-};
+use http::header::{CONNECTION, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, TE, UPGRADE};
 
-/// Where a request came from.
-#[derive(Debug, Clone, Copy)]
+use skiff_routing::Transport;
+
+use crate::routes::Entry;
+
+/// Where the requests of a connection come from.
+#[derive(Debug)]
 pub struct Origin {
     pub client: IpAddr,
-    pub is_tls: bool,
-    /// The port at which it came.
-    pub port: u16,
+    pub entry: Entry,
+    /// What the client asked for when TLS began.
+    pub server_name: Option<String>,
+    /// What pods are told of it: the same for each request.
+    told: [(HeaderName, HeaderValue); 4],
+}
+
+impl Origin {
+    pub fn new(client: IpAddr, entry: Entry, server_name: Option<String>) -> Origin {
+        let address = HeaderValue::try_from(client.to_canonical().to_string());
+        let address = address.unwrap_or(HeaderValue::from_static("unknown"));
+        let told = [
+            ("x-forwarded-port", entry.port.into()),
+            ("x-forwarded-proto", HeaderValue::from_static(scheme(entry))),
+            ("x-forwarded-for", address.clone()),
+            ("x-real-ip", address),
+        ];
+        Origin { client, entry, server_name, told: told.map(|(name, value)| (HeaderName::from_static(name), value)) }
+    }
+}
+
+pub fn scheme(entry: Entry) -> &'static str {
+    if entry.transport == Transport::Tls { "https" } else { "http" }
 }
 
 /// Whether a header is one of those that tell of the client. Some programs read `_` as `-`, so a forged one may be written either way.
 fn tells_of_client(name: &HeaderName) -> bool {
-    let name = name.as_str().replace('_', "-");
-    name.starts_with("x-forwarded-") || name == "x-real-ip" || name == "forwarded"
+    let letters = || name.as_str().bytes().map(|letter| if letter == b'_' { b'-' } else { letter });
+    letters().take(12).eq(*b"x-forwarded-") || letters().eq(*b"x-real-ip") || name == "forwarded"
 }
 
-/// Takes out what is meant for the next neighbour only, and what that neighbour is told to take out.
-fn strip(headers: &mut HeaderMap) {
-    let named: Vec<HeaderName> = headers
-        .get_all(CONNECTION)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','))
-        .filter_map(|name| name.trim().parse().ok())
-        // Where it goes is not the client's to take out.
-        .filter(|name| name != HOST)
-        .collect();
-    let always = [CONNECTION, TE, TRANSFER_ENCODING, UPGRADE].into_iter();
-    let others = ["keep-alive", "proxy-connection", "http2-settings"].map(HeaderName::from_static);
-    for name in named.into_iter().chain(always).chain(others) {
+/// Takes out what is meant for the next neighbour only, what that neighbour is told to take out, and `more`.
+fn strip(headers: &mut HeaderMap, more: impl Fn(&HeaderName) -> bool) {
+    let said = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
+    let named = said.flat_map(|value| value.split(',')).map(str::trim).filter(|name| headers.contains_key(*name));
+    let is_for_neighbour = |name: &str| {
+        matches!(
+            name,
+            "connection"
+                | "te"
+                | "transfer-encoding"
+                | "upgrade"
+                | "keep-alive"
+                | "proxy-connection"
+                | "http2-settings"
+        )
+    };
+    let always = headers.keys().filter(|name| is_for_neighbour(name.as_str()) || more(name)).cloned();
+    let all: Vec<HeaderName> = always.chain(named.filter_map(|name| name.parse().ok())).collect();
+    for name in all {
         headers.remove(name);
     }
 }
@@ -58,11 +85,8 @@ pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
 /// Makes a client's headers those of a request to a pod. `host` is what the client asked for, with its port.
 pub fn to_pod(headers: &mut HeaderMap, origin: &Origin, host: &HeaderValue) {
     let takes_trailers = headers.get(TE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"trailers"));
-    strip(headers);
-    // This end answers it, as soon as the pod wants the body.
-    headers.remove(EXPECT);
-    let forged: Vec<_> = headers.keys().filter(|name| tells_of_client(name)).cloned().collect();
-    forged.iter().for_each(|name| drop(headers.remove(name)));
+    // This end answers an `Expect`, as soon as the pod wants the body.
+    strip(headers, |name| name == EXPECT || tells_of_client(name));
     if takes_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
@@ -73,18 +97,15 @@ pub fn to_pod(headers: &mut HeaderMap, origin: &Origin, host: &HeaderValue) {
         headers.insert(COOKIE, one);
     }
     headers.insert(HOST, host.clone());
-    headers.insert("x-forwarded-host", host.clone());
-    headers.insert("x-forwarded-port", HeaderValue::from(origin.port));
-    headers.insert("x-forwarded-proto", HeaderValue::from_static(if origin.is_tls { "https" } else { "http" }));
-    if let Ok(client) = HeaderValue::from_str(&origin.client.to_canonical().to_string()) {
-        headers.insert("x-forwarded-for", client.clone());
-        headers.insert("x-real-ip", client);
+    headers.insert(const { HeaderName::from_static("x-forwarded-host") }, host.clone());
+    for (name, value) in &origin.told {
+        headers.insert(name, value.clone());
     }
 }
 
 /// Makes a pod's headers those of the answer to the client.
 pub fn to_client(headers: &mut HeaderMap) {
-    strip(headers);
+    strip(headers, |_| false);
 }
 
 /// Says that the connection goes on in another protocol.
@@ -124,7 +145,11 @@ mod tests {
     fn a_pod_is_told_the_truth() {
         let check = |sent: &[&str], more: &[&str]| {
             let mut all = headers(sent);
-            let origin = Origin { client: "192.0.2.7".parse().unwrap(), is_tls: true, port: 443 };
+            let origin = Origin::new(
+                "192.0.2.7".parse().unwrap(),
+                Entry { port: 443, transport: Transport::Tls, has_ingresses: true },
+                None,
+            );
             to_pod(&mut all, &origin, &HeaderValue::from_static("a.example:81"));
             let mut expect: Vec<_> = TOLD.iter().chain(more).map(|line| line.to_string()).collect();
             expect.sort();

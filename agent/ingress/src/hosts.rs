@@ -2,15 +2,23 @@
 //!
 //! A host is written as it is, as `*.` before the rest of one, or empty, which is any.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::networking::v1::{Ingress, IngressRule};
 
-/// By which names a host is looked up, one after the other.
-pub fn names(host: &str) -> [Cow<'_, str>; 3] {
-    let wildcard = host.split_once('.').map(|(_, rest)| format!("*.{rest}"));
-    [host.into(), wildcard.unwrap_or_default().into(), "".into()]
+/// Under which a host is kept. A wildcard's begins with the dot, so that it is a part of each name that it stands for, and looking it up makes nothing.
+pub fn key(host: &str) -> &str {
+    host.strip_prefix('*').unwrap_or(host)
+}
+
+/// By which keys a host is looked up, the most exact first.
+pub fn keys(host: &str) -> impl Iterator<Item = &str> + Clone {
+    [host].into_iter().chain(host.match_indices('.').map(move |(at, _)| &host[at..])).chain([""])
+}
+
+/// The same where a wildcard stands for one label only, as in Ingresses.
+pub fn near_keys(host: &str) -> [&str; 3] {
+    [host, host.find('.').map_or("", |at| &host[at..]), ""]
 }
 
 /// Ingresses in the order in which their claims count.
@@ -44,12 +52,12 @@ pub fn with_tls(ingress: &Ingress) -> BTreeMap<String, Option<&str>> {
         let hosts = tls.hosts.as_deref().unwrap_or_default();
         // Without hosts it is for all of them.
         let any = hosts.is_empty().then(String::new);
-        for host in hosts.iter().map(|host| host.to_ascii_lowercase()).chain(any) {
+        for host in hosts.iter().map(|host| key(host).to_ascii_lowercase()).chain(any) {
             said.entry(host).or_insert(tls.secret_name.as_deref());
         }
     }
     let with_secret = |host: String| {
-        let secret = names(&host).iter().find_map(|name| said.get(&**name).copied())?;
+        let secret = near_keys(&host).iter().find_map(|name| said.get(*name).copied())?;
         Some((host, secret))
     };
     of(ingress).into_iter().filter_map(with_secret).collect()

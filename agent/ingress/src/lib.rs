@@ -1,4 +1,4 @@
-//! Ingresses, served by a node on its own ports.
+//! Ingresses and Gateways, served by a node on its own ports.
 //!
 //! ```text
 //!  objects ─► Routes, Certificates, endpoints ─► Table, a value ─► Server: takes the newest for each request
@@ -7,7 +7,9 @@
 //! | module | is |
 //! |---|---|
 //! | `hosts` | what an Ingress says of hosts, and whose claim to one counts. Pure |
-//! | [`routes`] | which backend a request is for, by host and path. Pure |
+//! | `site`, `ingresses` | which rule of one owner a request is for, and Ingresses as such rules. Pure |
+//! | [`routes`] | which site a client has come to, by port and host. Pure |
+//! | `filters` | what a rule makes of a request |
 //! | [`certificates`] | which certificate a name has. Pure |
 //! | [`table`] | both, with where the backends' pods are |
 //! | `headers` | what a request and its answer say on their way. Pure |
@@ -16,21 +18,27 @@
 //! | `proxy` | one request, from its head to its answer |
 //! | `gate`, `visits` | what a client may hold: places, and time without a request |
 //! | `relayed` | who a client is that comes through a load balancer |
+//! | `tls`, `connection` | one client: spoken to, or joined to a pod |
 //! | `listen` | the ports: taken while there is something to serve |
 //!
 //! A request goes straight to a pod: no Service address and no translation is on its way.
 
 mod answer;
 pub mod certificates;
+mod connection;
+mod filters;
 mod gate;
 mod headers;
 mod hosts;
+mod ingresses;
 mod listen;
 mod pool;
 mod proxy;
 mod relayed;
 pub mod routes;
+mod site;
 pub mod table;
+mod tls;
 mod upload;
 mod visits;
 
@@ -38,5 +46,5 @@ pub use certificates::Certificates;
 pub use gate::Bounds;
 pub use listen::{Listening, Ports, Server, take_port};
 pub use relayed::Relays;
-pub use routes::{Port, Routes, Target};
+pub use routes::Routes;
 pub use table::{Backend, Speaks, Table};

@@ -1,50 +1,34 @@
-//! The ports on which a node serves Ingresses: taken while there is one, given back when there is none. A port that somebody else has is said, and tried again.
-//!
-//! What a client may hold up by being slow is bounded: the time for a head, its size, the time for a handshake, the time without a request, and the number of connections.
+//! The ports on which a node serves: taken while there is something for them, given back when there is not. A port that somebody else has is said, and tried again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
-use hyper::server::conn::{http1, http2};
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use rustls::ServerConfig;
-use rustls::server::{ClientHello, ResolvesServerCert};
-use rustls::sign::CertifiedKey;
-use tokio::io::{AsyncRead, AsyncWrite};
+use nix::sys::socket::{setsockopt, sockopt};
+use skiff_routing::{Report, Transport};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
 
-use crate::gate::{Bounds, Gate, Guest, Place};
-use crate::headers::Origin;
+use crate::connection::{HANDSHAKE_TIMEOUT, Reception};
+use crate::gate::{Bounds, Gate, Guest};
 use crate::pool::Pool;
 use crate::proxy::Proxy;
 use crate::relayed::{self, Relays};
+use crate::routes::Entry;
 use crate::table::Table;
-use crate::visits::Visits;
+use crate::tls;
 
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The head of a request, in bytes.
-const HEAD_BYTES_MAX: usize = 64 << 10;
-/// Requests at once on one connection of HTTP/2, and how often such a client must show that it is there.
-const STREAMS_MAX: u32 = 128;
-const PING_EVERY: Duration = Duration::from_secs(30);
 /// A port that somebody else has is tried again after this.
 const TAKE_AGAIN: Duration = Duration::from_secs(5);
 /// How often connections to pods are looked through for those that nobody uses.
 const TIDY_EVERY: Duration = Duration::from_secs(30);
-/// How a connection of HTTP/2 begins (RFC 9113, section 3.4): no method of HTTP/1 does.
-const HTTP2: &[u8] = b"PRI";
 
-/// Where a node serves; None: not at all.
+/// Where a node serves Ingresses; None: not at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ports {
     pub http: Option<u16>,
@@ -54,9 +38,12 @@ pub struct Ports {
 /// What became of the ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Listening {
+    /// Those of Ingresses.
     pub ports: Vec<u16>,
     /// Why the others are not served.
     pub refused: Vec<String>,
+    pub gateways: Report,
+    pub refused_to_gateways: Vec<String>,
 }
 
 /// Serves until it is dropped.
@@ -66,42 +53,31 @@ pub struct Server {
     proxy: Arc<Proxy>,
 }
 
-/// Chooses the certificate by the name that a client asks for, from the newest table.
-#[derive(Debug)]
-struct ByName(watch::Receiver<Arc<Table>>);
-
-impl ResolvesServerCert for ByName {
-    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let name = hello.server_name().unwrap_or_default().to_ascii_lowercase();
-        self.0.borrow().certificates.find(&name).cloned()
-    }
-}
-
-fn tls(table: watch::Receiver<Arc<Table>>) -> Result<TlsAcceptor> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let versions = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let mut config = versions.with_no_client_auth().with_cert_resolver(Arc::new(ByName(table)));
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    config.ticketer = rustls::crypto::ring::Ticketer::new()?;
-    Ok(TlsAcceptor::from(Arc::new(config)))
+/// What all ports share.
+struct Ground {
+    proxy: Arc<Proxy>,
+    gate: Gate,
+    relays: Relays,
+    bounds: Bounds,
 }
 
 impl Server {
     /// Serves what the newest table says.
-    ///
-    /// # Errors
-    /// There is no randomness for TLS.
-    pub fn start(ports: Ports, bounds: Bounds, relays: Relays, table: watch::Receiver<Arc<Table>>) -> Result<Server> {
-        let acceptor = tls(table.clone()).context("preparing TLS for Ingresses")?;
-        let wanted = ports.http.map(|port| (port, None)).into_iter();
-        let wanted: Vec<_> = wanted.chain(ports.https.map(|port| (port, Some(acceptor)))).collect();
-        let (pool, https_port) = (Pool::default(), ports.https);
-        let proxy = Arc::new(Proxy { table, pool, https_port, answered: Default::default() });
+    pub fn start(ports: Ports, bounds: Bounds, relays: Relays, table: watch::Receiver<Arc<Table>>) -> Server {
+        let (pool, https_port, draining) = (Pool::default(), ports.https, watch::Sender::new(false));
+        let proxy = Arc::new(Proxy { table, pool, https_port, answered: Default::default(), draining });
+        let ground = Arc::new(Ground { proxy: proxy.clone(), gate: Gate::new(&bounds), relays, bounds });
         let (told, listening) = watch::channel(Listening::default());
         let mut tasks = JoinSet::new();
-        tasks.spawn(keep_ports(proxy.clone(), wanted, (bounds, relays), told));
+        tasks.spawn(keep_ports(ground, ports, told));
         tasks.spawn(tidy(proxy.clone()));
-        Ok(Server { _tasks: tasks, listening, proxy })
+        Server { _tasks: tasks, listening, proxy }
+    }
+
+    /// Gives the ports back, tells clients to go, and waits until the requests that are under way have their answers. Not for what is joined to a pod: that has no end.
+    pub async fn drain(&self) {
+        self.proxy.draining.send_replace(true);
+        self.proxy.draining.closed().await;
     }
 
     /// What became of the ports, and what becomes of them.
@@ -127,53 +103,88 @@ async fn tidy(proxy: Arc<Proxy>) {
     }
 }
 
-async fn keep_ports(
-    proxy: Arc<Proxy>,
-    wanted: Vec<(u16, Option<TlsAcceptor>)>,
-    (bounds, relays): (Bounds, Relays),
-    told: watch::Sender<Listening>,
-) {
-    let mut table = proxy.table.clone();
-    let gate = Gate::new(&bounds);
-    // By what was wanted: where it is (another one, if any port will do), and who takes clients in there.
-    let mut open: BTreeMap<u16, (u16, JoinSet<()>)> = BTreeMap::new();
-    loop {
-        let mut refused = Vec::new();
-        if table.borrow_and_update().routes.is_empty() {
-            open.clear();
-        } else {
-            for (port, tls) in wanted.iter().filter(|(port, _)| !open.contains_key(port)).cloned().collect::<Vec<_>>() {
-                match take_port(port).await {
-                    Ok((listener, at)) => {
-                        let mut task = JoinSet::new();
-                        task.spawn(take_in(
-                            proxy.clone(),
-                            listener,
-                            (at, tls),
-                            (gate.clone(), relays.clone(), bounds.head_timeout),
-                        ));
-                        open.insert(port, (at, task));
-                    }
-                    Err(error) => refused.push(format!("port {port} cannot be taken: {error}")),
-                }
-            }
-        }
-        let again = !refused.is_empty();
-        let now = Listening { ports: open.values().map(|(at, _)| *at).collect(), refused };
+/// By what was wanted: where it is (another one, if any port will do), and who takes clients in there.
+type Open = BTreeMap<Entry, (u16, JoinSet<()>)>;
+
+async fn keep_ports(ground: Arc<Ground>, ports: Ports, told: watch::Sender<Listening>) {
+    let (mut table, mut draining) = (ground.proxy.table.clone(), ground.proxy.draining.subscribe());
+    let own = [(ports.http, Transport::Plain), (ports.https, Transport::Tls)].into_iter();
+    let own: Vec<_> =
+        own.filter_map(|(port, transport)| Some(Entry { port: port?, transport, has_ingresses: true })).collect();
+    let mut open = Open::new();
+    while !*draining.borrow() {
+        let newest = table.borrow_and_update().clone();
+        let now = follow(&ground, &own, &newest, &mut open).await;
+        let again = !now.refused.is_empty() || !now.refused_to_gateways.is_empty();
         told.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
         tokio::select! {
             changed = table.changed() => if changed.is_err() { return },
+            _ = draining.changed() => {}
             () = tokio::time::sleep(TAKE_AGAIN), if again => {}
         }
     }
 }
 
+/// Opens and closes ports as a table wants them; `own` are those for Ingresses.
+async fn follow(ground: &Arc<Ground>, own: &[Entry], table: &Table, open: &mut Open) -> Listening {
+    let mut now = Listening::default();
+    let of_ingresses = if table.routes.has_ingresses() { own } else { &[] };
+    let mut of_gateways = Vec::new();
+    for (port, transport) in table.routes.ports() {
+        match own.iter().find(|entry| entry.port == port) {
+            Some(entry) if entry.transport != transport => {
+                now.refused_to_gateways.push(format!("port {port} is kept for Ingresses, with another protocol"));
+            }
+            shared => of_gateways.push(Entry { port, transport, has_ingresses: shared.is_some() }),
+        }
+    }
+    let gone: Vec<_> =
+        open.extract_if(.., |entry, _| !of_ingresses.contains(entry) && !of_gateways.contains(entry)).collect();
+    for (_, (_, mut task)) in gone {
+        // It may be wanted at once, for another protocol.
+        task.shutdown().await;
+    }
+    for (entries, ports, refused) in [
+        (of_ingresses, &mut now.ports, &mut now.refused),
+        (&of_gateways[..], &mut now.gateways.ports, &mut now.refused_to_gateways),
+    ] {
+        for entry in entries {
+            match have_open(ground, *entry, open).await {
+                Ok(at) => ports.push(at),
+                Err(error) => refused.push(format!("port {} cannot be taken: {error}", entry.port)),
+            }
+        }
+    }
+    let secrets = table.routes.listeners().flat_map(|site| &site.secrets);
+    let unusable: BTreeSet<_> = secrets.filter(|secret| table.certificates.refused.contains_key(*secret)).collect();
+    now.gateways.unusable = unusable.into_iter().cloned().collect();
+    now
+}
+
+async fn have_open(ground: &Arc<Ground>, entry: Entry, open: &mut Open) -> io::Result<u16> {
+    if let Some((at, _)) = open.get(&entry) {
+        return Ok(*at);
+    }
+    let ((listener, at), proxy) = (take_port(entry.port).await?, ground.proxy.clone());
+    // Connections inherit these: the kernel ends one whose client has vanished, or takes nothing of what waits for it.
+    let Bounds { head_timeout, stall_timeout, .. } = ground.bounds;
+    setsockopt(&listener, sockopt::KeepAlive, &true)?;
+    setsockopt(&listener, sockopt::TcpKeepIdle, &60)?;
+    setsockopt(&listener, sockopt::TcpKeepInterval, &15)?;
+    setsockopt(&listener, sockopt::TcpUserTimeout, &(stall_timeout.as_millis() as u32))?;
+    let tls = tls::config(proxy.table.clone(), entry).map_err(io::Error::other)?;
+    let mut task = JoinSet::new();
+    task.spawn(take_in(ground.clone(), listener, Arc::new(Reception { proxy, entry, tls, head_timeout })));
+    open.insert(entry, (at, task));
+    Ok(at)
+}
+
 /// Listens on a port of every address of this machine; also which, for who asks for any (0).
-pub async fn take_port(port: u16) -> std::io::Result<(TcpListener, u16)> {
+pub async fn take_port(port: u16) -> io::Result<(TcpListener, u16)> {
     // One socket for both families, where the kernel has IPv6.
     let listener = match tokio::net::TcpSocket::new_v6() {
         Ok(socket) => {
-            nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::Ipv6V6Only, &false)?;
+            setsockopt(&socket, sockopt::Ipv6V6Only, &false)?;
             socket.set_reuseaddr(true)?;
             socket.bind((std::net::Ipv6Addr::UNSPECIFIED, port).into())?;
             socket.listen(1024)?
@@ -184,101 +195,39 @@ pub async fn take_port(port: u16) -> std::io::Result<(TcpListener, u16)> {
     Ok((listener, at))
 }
 
-async fn take_in(
-    proxy: Arc<Proxy>,
-    listener: TcpListener,
-    (port, tls): (u16, Option<TlsAcceptor>),
-    (gate, relays, head_timeout): (Gate, Relays, Duration),
-) {
+async fn take_in(ground: Arc<Ground>, listener: TcpListener, reception: Arc<Reception>) {
+    let port = reception.entry.port;
     loop {
-        let Some(room) = gate.room().await else { return };
         match listener.accept().await {
-            Ok((mut stream, from)) => {
-                let (proxy, gate, tls, from) = (proxy.clone(), gate.clone(), tls.clone(), from.ip().to_canonical());
-                if relays(from) {
-                    // Each client behind it has a share of its own.
-                    tokio::spawn(async move {
-                        let Ok(Some(client)) = timeout(HANDSHAKE_TIMEOUT, relayed::client(&mut stream, from)).await
-                        else {
-                            return tracing::debug!(relay = %from, "a connection does not begin with the PROXY protocol");
-                        };
-                        converse(proxy, (stream, gate.enter(room, client)), client, (port, tls), head_timeout).await;
-                    });
-                } else {
-                    tokio::spawn(converse(proxy, (stream, gate.enter(room, from)), from, (port, tls), head_timeout));
-                }
+            Ok((stream, from)) => {
+                // Not before: ports to which nobody comes would hold places.
+                let Some(room) = ground.gate.room().await else { return };
+                let (ground, reception, from) = (ground.clone(), reception.clone(), from.ip().to_canonical());
+                tokio::spawn(async move {
+                    if let Err(error) = admit(&ground, &reception, (stream, room), from).await {
+                        tracing::debug!(%from, port, %error, "a client's connection ended badly");
+                    }
+                });
             }
             Err(error) => {
-                tracing::warn!(%error, port, "accepting a client of an Ingress failed");
+                tracing::warn!(%error, port, "accepting a client from outside failed");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
     }
 }
 
-/// Serves one client, in the version of HTTP that it speaks.
-async fn converse(
-    proxy: Arc<Proxy>,
-    (stream, place): (TcpStream, Option<Place>),
-    from: IpAddr,
-    (port, tls): (u16, Option<TlsAcceptor>),
-    head_timeout: Duration,
-) {
-    let Some(guest) = place.map(|place| Guest::new(stream, place)) else {
-        return tracing::debug!(client = %from, "a client is turned away: it has too many connections");
-    };
-    let _ = guest.stream.set_nodelay(true);
-    let origin = Origin { client: from, is_tls: tls.is_some(), port };
-    let Some(tls) = tls else {
-        let mut first = [0; HTTP2.len()];
-        if let Ok(Ok(length)) = timeout(head_timeout, guest.stream.peek(&mut first)).await {
-            return speak(proxy, guest, origin, first[..length] == *HTTP2, head_timeout).await;
-        }
-        return;
-    };
-    match timeout(HANDSHAKE_TIMEOUT, tls.accept(guest)).await {
-        Ok(Ok(stream)) => {
-            let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-            speak(proxy, stream, origin, is_http2, head_timeout).await;
-        }
-        Ok(Err(error)) => tracing::debug!(client = %from, %error, "no TLS with a client"),
-        Err(_) => tracing::debug!(client = %from, "a client did not finish its TLS handshake"),
+async fn admit(
+    ground: &Ground,
+    reception: &Reception,
+    (mut stream, room): (TcpStream, OwnedSemaphorePermit),
+    mut client: IpAddr,
+) -> io::Result<()> {
+    // Each client behind a load balancer has a share of its own.
+    if (ground.relays)(client) {
+        let named = timeout(HANDSHAKE_TIMEOUT, relayed::client(&mut stream, client)).await?;
+        client = named.ok_or_else(|| io::Error::other("it does not begin with the PROXY protocol"))?;
     }
-}
-
-async fn speak<S>(proxy: Arc<Proxy>, stream: S, origin: Origin, is_http2: bool, head_timeout: Duration)
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let visits = Visits::new();
-    let visited = visits.clone();
-    let service = service_fn(move |request| {
-        let (visit, answer) = (visited.begin(), proxy.clone().serve(origin, request));
-        async move { answer.await.map(|response| response.map(|answer| answer.during(visit))) }
-    });
-    let stream = TokioIo::new(stream);
-    let ended = if is_http2 {
-        let mut builder = http2::Builder::new(TokioExecutor::new());
-        builder.timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX).keep_alive_interval(PING_EVERY);
-        builder.max_header_list_size(HEAD_BYTES_MAX as u32).adaptive_window(true);
-        let mut connection = pin!(builder.serve_connection(stream, service));
-        tokio::select! {
-            ended = &mut connection => ended,
-            () = visits.idle(head_timeout) => {
-                connection.as_mut().graceful_shutdown();
-                // Who does not go is cut off after the same time again.
-                tokio::select! {
-                    ended = &mut connection => ended,
-                    () = visits.idle(2 * head_timeout) => Ok(()),
-                }
-            }
-        }
-    } else {
-        let mut builder = http1::Builder::new();
-        builder.timer(TokioTimer::new()).header_read_timeout(head_timeout).max_buf_size(HEAD_BYTES_MAX);
-        builder.serve_connection(stream, service).with_upgrades().await
-    };
-    if let Err(error) = ended {
-        tracing::debug!(client = %origin.client, %error, "a client's connection broke");
-    }
+    let place = ground.gate.enter(room, client).ok_or_else(|| io::Error::other("it has too many connections"))?;
+    reception.converse(Guest::new(stream, place), client).await
 }

@@ -19,10 +19,13 @@ use crate::upload::Upload;
 /// Within a cluster a pod takes a connection at once. Who does not within this time is given up, and another asked.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// Unused connections that are kept to one pod, and for how long.
-const IDLE_MAX: usize = 64;
+const IDLE_MAX: usize = 256;
 const IDLE_FOR: Duration = Duration::from_secs(60);
 /// How often a pod that is asked in HTTP/2 must show that it is there.
 const PING_EVERY: Duration = Duration::from_secs(20);
+
+/// Pods that are asked for one request or connection before it is given up.
+pub const TRIES: usize = 3;
 
 /// The pods that are known.
 #[derive(Default)]
@@ -99,7 +102,7 @@ impl Pool {
     }
 }
 
-async fn dial(at: SocketAddr) -> Result<TokioIo<TcpStream>, String> {
+pub async fn dial(at: SocketAddr) -> Result<TokioIo<TcpStream>, String> {
     let stream = timeout(CONNECT_MAX, TcpStream::connect(at)).await;
     let stream = stream.map_err(|_| "it takes no connection".to_owned())?.map_err(|error| error.to_string())?;
     let _ = stream.set_nodelay(true);
@@ -111,7 +114,8 @@ impl Pod {
         Pod { at, under_way: AtomicUsize::new(0), idle: Mutex::default(), shared: Mutex::default() }
     }
 
-    /// Sends a request, over a connection that was kept or a new one; gives the answer as soon as its head is there.
+    /// Sends a request, over a connection that was kept or a new one; gives the answer as soon as its head is there. Dialling is rare and large, so it is boxed: each request
+    /// would carry its room.
     pub async fn send(
         self: &Arc<Pod>,
         request: Request<Upload>,
@@ -130,7 +134,7 @@ impl Pod {
             let is_kept = kept.is_some();
             let mut connection = match kept {
                 Some(kept) => kept,
-                None => match self.dial_http1().await {
+                None => match Box::pin(self.dial_http1()).await {
                     Ok(new) => new,
                     Err(why) => return Err(Failure::NotSent { request: Box::new(request), why }),
                 },
@@ -169,15 +173,23 @@ impl Pod {
 
     /// Keeps a connection once its answer was read to the end.
     fn keep(self: &Arc<Pod>, mut connection: http1::SendRequest<Upload>) {
+        // A short answer has come whole with its head.
+        if connection.is_ready() {
+            return self.put_back(connection);
+        }
         let pod = self.clone();
         tokio::spawn(async move {
             if connection.ready().await.is_ok() {
-                let mut idle = lock(&pod.idle);
-                if idle.len() < IDLE_MAX {
-                    idle.push((Instant::now(), connection));
-                }
+                pod.put_back(connection);
             }
         });
+    }
+
+    fn put_back(&self, connection: http1::SendRequest<Upload>) {
+        let mut idle = lock(&self.idle);
+        if idle.len() < IDLE_MAX {
+            idle.push((Instant::now(), connection));
+        }
     }
 
     async fn send_http2(&self, mut request: Request<Upload>) -> Result<Response<Incoming>, Failure> {
@@ -187,7 +199,7 @@ impl Pod {
             let is_kept = kept.is_some();
             let mut connection = match kept {
                 Some(kept) => kept,
-                None => match self.dial_http2().await {
+                None => match Box::pin(self.dial_http2()).await {
                     Ok(new) => new,
                     Err(why) => return Err(Failure::NotSent { request: Box::new(request), why }),
                 },

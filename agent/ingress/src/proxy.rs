@@ -1,9 +1,9 @@
 //! One request, from its head to its answer.
 
-use std::convert::Infallible;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderValue};
 use http::uri::{Authority, PathAndQuery};
@@ -11,17 +11,16 @@ use http::{Request, Response, StatusCode, Uri, Version};
 use hyper::body::{Body as _, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use skiff_routing::{Filters, Protocol, Redirect, Target, Terms, Transport};
 use tokio::sync::watch;
 
 use crate::answer::{Answer, Refusal};
+use crate::filters;
 use crate::headers::{self, Origin};
-use crate::pool::{Busy, Failure, Pod, Pool};
-use crate::routes::{Route, Terms};
+use crate::pool::{Busy, Failure, Pod, Pool, TRIES};
+use crate::site::{Choice, Site};
 use crate::table::{Backend, Speaks, Table};
 use crate::upload::{Progress, Upload};
-
-/// Pods that are asked for one request before it is given up.
-const TRIES: usize = 3;
 
 /// What all requests share.
 pub struct Proxy {
@@ -31,6 +30,8 @@ pub struct Proxy {
     pub https_port: Option<u16>,
     /// Answers by the first digit of their status.
     pub answered: [AtomicU64; 6],
+    /// True when the node is about to stop. Who has something to finish before that holds a receiver.
+    pub draining: watch::Sender<bool>,
 }
 
 /// What a client asks for.
@@ -48,7 +49,8 @@ fn bad(words: &str) -> Refusal {
 
 /// A path that leads upwards would be matched as one thing and served as another. Clients resolve it before they ask (RFC 3986, section 5.2.4).
 fn leads_upwards(path: &str) -> bool {
-    let is_dots = |element: &str| matches!(element.to_ascii_lowercase().replace("%2e", ".").as_str(), "." | "..");
+    let dots = [".", "..", "%2e", ".%2e", "%2e.", "%2e%2e"];
+    let is_dots = |element: &str| dots.iter().any(|dots| element.eq_ignore_ascii_case(dots));
     path.split('/').any(is_dots)
 }
 
@@ -74,75 +76,139 @@ impl Asked {
 
 impl Proxy {
     /// Answers a request. There is always an answer.
-    pub async fn serve(
-        self: Arc<Self>,
-        origin: Origin,
-        request: Request<Incoming>,
-    ) -> Result<Response<Answer>, Infallible> {
-        let (begun, method) = (Instant::now(), request.method().clone());
-        let asked = Asked::of(&request);
-        let line = asked.as_ref().map(|asked| format!("{}{}", asked.host, asked.path)).unwrap_or_default();
-        let answered = match asked {
-            Ok(asked) => self.forward(origin, asked, request).await,
-            Err(refusal) => Err(refusal),
+    pub async fn serve(&self, origin: &Origin, request: Request<Incoming>) -> Response<Answer> {
+        let is_logged = tracing::enabled!(target: "access", tracing::Level::DEBUG);
+        let begun = is_logged.then(|| (Instant::now(), request.method().clone()));
+        let (table, mut asked, mut route) = (self.table.borrow().clone(), None, "");
+        let answered = async {
+            let asked = &*asked.insert(Asked::of(&request)?);
+            if let Some(answer) = table.routes.challenge(asked.path.path()) {
+                return Ok(Response::new(Answer::Own(Some(answer.clone().into()))));
+            }
+            let choice = self.choose(&table, origin, asked, &request)?;
+            route = &choice.action.source;
+            self.act(&table, choice, (origin, asked), request).await
         };
-        let response = answered.unwrap_or_else(Refusal::response);
+        let response = answered.await.unwrap_or_else(Refusal::response);
         let status = response.status().as_u16();
         self.answered[usize::from(status / 100).min(5)].fetch_add(1, Ordering::Relaxed);
-        let took_ms = begun.elapsed().as_millis() as u64;
-        tracing::debug!(target: "access", client = %origin.client, %method, url = line, status, took_ms);
+        if let Some((begun, method)) = begun {
+            let url = asked.map(|asked| format!("{}{}", asked.host, asked.path));
+            let (port, took_ms) = (origin.entry.port, begun.elapsed().as_millis() as u64);
+            tracing::debug!(target: "access", client = %origin.client, port, %method, url, route, status, took_ms);
+        }
+        response
+    }
+
+    /// The rule for a request.
+    fn choose<'t>(
+        &self,
+        table: &'t Table,
+        origin: &Origin,
+        asked: &Asked,
+        request: &Request<Incoming>,
+    ) -> Result<&'t Choice, Refusal> {
+        let unknown =
+            || Refusal::new(StatusCode::NOT_FOUND, format!("there is no rule for {}{}", asked.host, asked.path.path()));
+        let site = table.routes.site(origin.entry, &asked.host).ok_or_else(unknown)?;
+        // A client may use a connection for every name in its certificate; a listener has only those that began with it.
+        let other_name = origin.server_name.as_ref().filter(|name| **name != asked.host);
+        let is_other = |first: &Site| !std::ptr::eq(first, site) && first.protocol.or(site.protocol).is_some();
+        if site.protocol == Some(Protocol::Tls)
+            || other_name.is_some_and(|name| table.routes.site(origin.entry, name).is_none_or(is_other))
+        {
+            return Err(Refusal::new(StatusCode::MISDIRECTED_REQUEST, "this host needs a connection of its own"));
+        }
+        let choice = site.find(&asked.host, request).ok_or_else(unknown)?;
+        let is_exposed = site.has_tls && choice.action.terms.to_https && origin.entry.transport == Transport::Plain;
+        if is_exposed && self.https_port.is_some() {
+            let to = Redirect {
+                scheme: Some("https".into()),
+                port: self.https_port,
+                status_code: Some(308),
+                ..Redirect::default()
+            };
+            return Err(redirect(&to, choice, (origin, asked)));
+        }
+        Ok(choice)
+    }
+
+    /// Does what a rule says.
+    async fn act(
+        &self,
+        table: &Table,
+        choice: &Choice,
+        from: (&Origin, &Asked),
+        request: Request<Incoming>,
+    ) -> Result<Response<Answer>, Refusal> {
+        let share = filters::draw(&choice.action.shares);
+        let all = [Some(&choice.action.filters), share.map(|share| &share.filters)];
+        let mut response = match all.iter().flatten().find_map(|filters| filters.redirect.as_ref()) {
+            Some(to) => redirect(to, choice, from).response(),
+            None => {
+                let target = share.and_then(|share| share.target.as_ref()).ok_or_else(|| {
+                    // Clients of gRPC read 503 as UNAVAILABLE.
+                    let status = if is_grpc(&request) {
+                        StatusCode::SERVICE_UNAVAILABLE
+                    } else {
+                        StatusCode::INTERNAL_SERVER_ERROR
+                    };
+                    Refusal::new(status, "the route of this address has no backend that can be used")
+                })?;
+                let sent = self.forward(backend(table, target)?, (choice, all), from, request).await;
+                sent.inspect_err(|Refusal { status, words, .. }| {
+                    tracing::info!(service = %target, url = format!("{}{}", from.1.host, from.1.path), %status, "{words}");
+                })?
+            }
+        };
+        for edits in all.iter().flatten().filter_map(|filters| filters.response.as_ref()) {
+            filters::edit(response.headers_mut(), edits);
+        }
         Ok(response)
     }
 
     async fn forward(
         &self,
-        origin: Origin,
-        asked: Asked,
+        backend: &Backend,
+        (choice, all): (&Choice, [Option<&Filters>; 2]),
+        (origin, asked): (&Origin, &Asked),
         mut request: Request<Incoming>,
     ) -> Result<Response<Answer>, Refusal> {
-        let table = self.table.borrow().clone();
-        let route = table.routes.find(&asked.host, asked.path.path()).ok_or_else(|| {
-            Refusal::new(
-                StatusCode::NOT_FOUND,
-                format!("no Ingress has a rule for {}{}", asked.host, asked.path.path()),
-            )
-        })?;
-        if !origin.is_tls && route.terms.to_https && table.routes.has_tls(&asked.host) {
-            self.to_https(&asked)?;
-        }
-        let backend = backend(&table, route)?;
+        let terms = &choice.action.terms;
         let length = request.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
-        if length.is_some_and(|length| length > route.terms.body_bytes_max) {
-            return Err(too_long(&route.terms));
+        if length.is_some_and(|length| length > terms.body_bytes_max) {
+            return Err(too_long(terms));
         }
         let protocol = headers::upgrade(request.headers()).filter(|_| request.version() == Version::HTTP_11);
         let client = protocol.as_ref().map(|_| hyper::upgrade::on(&mut request));
-        let is_grpc =
-            request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-        let speaks = if is_grpc { Speaks::Http2 } else { backend.speaks };
+        let speaks = if is_grpc(&request) { Speaks::Http2 } else { backend.speaks };
         let (mut parts, body) = request.into_parts();
-        let (body, progress) = Upload::new(body, route.terms.body_bytes_max);
-        headers::to_pod(&mut parts.headers, &origin, &asked.written);
+        let (body, progress) = Upload::new(body, terms.body_bytes_max);
+        headers::to_pod(&mut parts.headers, origin, &asked.written);
         if let Some(protocol) = protocol {
             headers::go_on_in(&mut parts.headers, protocol);
         }
-        parts.uri = uri(speaks, &asked)?;
-        let sent = self.send(Request::from_parts(parts, body), &progress, (backend, speaks), &route.terms).await;
-        let (response, busy) = sent.inspect_err(|refusal| {
-            let Refusal { status, words, .. } = refusal;
-            tracing::info!(service = %route.target, url = format!("{}{}", asked.host, asked.path), %status, "{words}");
-        })?;
-        Ok(answer(response, busy, client))
-    }
-
-    /// Sends a client away to the same URL with TLS; does nothing where that is not served.
-    fn to_https(&self, asked: &Asked) -> Result<(), Refusal> {
-        let Some(port) = self.https_port else { return Ok(()) };
-        let port = if port == 443 { String::new() } else { format!(":{port}") };
-        let location = HeaderValue::from_str(&format!("https://{}{port}{}", asked.host, asked.path));
-        let location = location.map_err(|_| bad("the path cannot be read"))?;
-        let words = "this host is served over https";
-        Err(Refusal { location: Some(location), ..Refusal::new(StatusCode::PERMANENT_REDIRECT, words) })
+        let mut path = asked.path.clone();
+        for Filters { request, rewrite, .. } in all.into_iter().flatten() {
+            request.iter().for_each(|edits| filters::edit(&mut parts.headers, edits));
+            let Some(rewrite) = rewrite else { continue };
+            if let Some(host) = rewrite.hostname.as_ref().and_then(|host| host.parse().ok()) {
+                parts.headers.insert(HOST, host);
+            }
+            if let Some(new) = &rewrite.path {
+                path = filters::path(&asked.path, &choice.path, Some(new))
+                    .parse()
+                    .map_err(|_| bad("the path cannot be rewritten"))?;
+            }
+        }
+        parts.uri = uri(speaks, path, &parts.headers)?;
+        let mut deadline = terms.whole_timeout.map(|limit| Box::pin(tokio::time::sleep(limit)));
+        let (response, busy) = tokio::select! {
+            biased;
+            sent = self.send(Request::from_parts(parts, body), &progress, (backend, speaks), terms) => sent?,
+            Some(limit) = async { deadline.as_mut()?.await; terms.whole_timeout } => return Err(too_slow(limit)),
+        };
+        Ok(answer(response, busy, client, deadline))
     }
 
     /// Asks one pod after the other, until one answers or may have begun to.
@@ -160,11 +226,7 @@ impl Proxy {
         {
             let busy = Busy::new(pod.clone());
             let answer = progress.patiently(terms.answer_timeout, Pod::send(&pod, request, speaks)).await;
-            let Some(answer) = answer else {
-                let words = format!("the service did not answer within {} s", terms.answer_timeout.as_secs());
-                return Err(Refusal::new(StatusCode::GATEWAY_TIMEOUT, words));
-            };
-            match answer {
+            match answer.ok_or_else(|| too_slow(terms.answer_timeout))? {
                 Ok(response) => return Ok((response, busy)),
                 Err(Failure::NotSent { request: back, why }) => {
                     tracing::debug!(pod = %pod.at, why, "a pod takes no request; another is asked");
@@ -183,6 +245,22 @@ impl Proxy {
     }
 }
 
+fn is_grpc(request: &Request<Incoming>) -> bool {
+    request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
+fn redirect(to: &Redirect, choice: &Choice, (origin, asked): (&Origin, &Asked)) -> Refusal {
+    let path = filters::path(&asked.path, &choice.path, to.path.as_ref());
+    let location = filters::location(to, (headers::scheme(origin.entry), &asked.host, origin.entry.port), &path);
+    let Ok(location) = HeaderValue::try_from(location) else { return bad("the path cannot be read") };
+    let status = to.status_code.and_then(|code| StatusCode::from_u16(code).ok()).unwrap_or(StatusCode::FOUND);
+    Refusal { location: Some(location), ..Refusal::new(status, "this is served elsewhere") }
+}
+
+fn too_slow(limit: Duration) -> Refusal {
+    Refusal::new(StatusCode::GATEWAY_TIMEOUT, format!("the service did not answer within {} s", limit.as_secs_f64()))
+}
+
 fn broken(why: &str) -> Refusal {
     tracing::debug!(why, "a request is given up");
     Refusal::new(StatusCode::BAD_GATEWAY, "no pod of the service answers")
@@ -194,9 +272,9 @@ fn too_long(terms: &Terms) -> Refusal {
 }
 
 /// The pods behind a route.
-fn backend<'t>(table: &'t Table, route: &Route) -> Result<&'t Backend, Refusal> {
+fn backend<'t>(table: &'t Table, target: &Target) -> Result<&'t Backend, Refusal> {
     let refuse = |words: &str| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, words);
-    let backend = table.backend(&route.target).ok_or_else(|| refuse("the service of this address is not there"))?;
+    let backend = table.backend(target).ok_or_else(|| refuse("the service of this address is not there"))?;
     match backend.endpoints.is_empty() {
         true => Err(refuse("the service of this address has no pod that is ready")),
         false => Ok(backend),
@@ -217,24 +295,29 @@ fn repetition(request: &Request<Upload>, progress: &Arc<Progress>) -> Option<Req
 }
 
 /// What a pod is asked for. HTTP/2 says there what HTTP/1 says in the Host header.
-fn uri(speaks: Speaks, asked: &Asked) -> Result<Uri, Refusal> {
+fn uri(speaks: Speaks, path: PathAndQuery, headers: &http::HeaderMap) -> Result<Uri, Refusal> {
     let mut parts = http::uri::Parts::default();
-    parts.path_and_query = Some(asked.path.clone());
+    parts.path_and_query = Some(path);
     if speaks == Speaks::Http2 {
         parts.scheme = Some(http::uri::Scheme::HTTP);
-        parts.authority = Authority::try_from(asked.written.as_bytes()).ok();
+        parts.authority = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
     }
     Uri::from_parts(parts).map_err(|_| bad("the URL cannot be read"))
 }
 
 /// A pod's answer as the client gets it. Where both go on in another protocol, they are joined.
-fn answer(mut response: Response<Incoming>, busy: Busy, client: Option<OnUpgrade>) -> Response<Answer> {
+fn answer(
+    mut response: Response<Incoming>,
+    busy: Busy,
+    client: Option<OnUpgrade>,
+    deadline: Option<Pin<Box<tokio::time::Sleep>>>,
+) -> Response<Answer> {
     let protocol =
         headers::upgrade(response.headers()).filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS);
     headers::to_client(response.headers_mut());
     *response.version_mut() = Version::default();
     let Some((protocol, client)) = protocol.zip(client) else {
-        return response.map(|body| Answer::Streamed { body, _busy: busy, _visit: None });
+        return response.map(|body| Answer::Streamed { body, deadline, _busy: busy, _visit: None });
     };
     headers::go_on_in(response.headers_mut(), protocol);
     let pod = hyper::upgrade::on(&mut response);

@@ -1,359 +1,206 @@
-//! Which backend a request is for: by its host, then by its path.
+//! All sites of a node, and which of them a client has come to: by the port, then by the host.
 //!
-//! The rules are those of the Kubernetes documentation, "Ingress" ("Path types", "Multiple matches", "Hostname wildcards"): a host as it is goes before a wildcard, which
-//! stands for one label, and that before a rule without a host; the longest path wins, and of equals the exact one. Where two Ingresses claim the same, the older has it.
-//!
-//! A host belongs to the namespace of the oldest Ingress with a rule for it. What other namespaces say of it is not heard, and what they say of wildcards and of any host
-//! is not for it either: who is in one namespace must not get requests that are meant for another.
+//! Ingresses and Gateways may share a port. Where both would serve a host, who names it goes before who takes any, and of equals the older.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
-use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
+use k8s_openapi::api::networking::v1::Ingress;
+use skiff_routing::{Listener, Part, Route, Target, Transport};
 
-use crate::hosts::{self, names, oldest_first};
+use crate::hosts::{key, keys, near_keys};
+use crate::ingresses;
+use crate::site::{Choice, Paths, Site};
 
-/// Annotations of an Ingress begin with this.
-const PREFIX: &str = "ingress.skiff.dev/";
-/// How long a backend may take until its answer begins, where the Ingress does not say.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Where authorities ask (RFC 8555, section 8.3).
+const CHALLENGES: &str = "/.well-known/acme-challenge/";
 
-/// A port of a Service, as an Ingress names it.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Port {
-    Number(u16),
-    Name(String),
+/// A port of this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Entry {
+    pub port: u16,
+    pub transport: Transport,
+    /// Whether it is one of those for Ingresses.
+    pub has_ingresses: bool,
 }
 
-/// A port of a Service to which requests go.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Target {
-    pub namespace: String,
-    pub service: String,
-    pub port: Port,
-}
+/// By the keys of hosts.
+type Sites = BTreeMap<String, Site>;
 
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Target { namespace, service, port } = self;
-        match port {
-            Port::Number(number) => write!(f, "{namespace}/{service}:{number}"),
-            Port::Name(name) => write!(f, "{namespace}/{service}:{name}"),
-        }
-    }
-}
-
-/// What an Ingress asks for by annotations.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Terms {
-    /// Requests without TLS are sent to https where a `tls` is for the host (`ssl-redirect`, true).
-    pub to_https: bool,
-    /// The longest body of a request (`body-mib-max`, no limit), in bytes.
-    pub body_bytes_max: u64,
-    /// How long a backend may take until its answer begins (`answer-timeout-seconds`, 60). What it still receives counts as patience.
-    pub answer_timeout: Duration,
-}
-
-/// Where requests go, and on which terms.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Route {
-    pub target: Target,
-    pub terms: Terms,
-}
-
-/// What is served, by host: one as it is, `*.` before the rest of one, or nothing for any.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+/// See the module.
+#[derive(Debug, Clone, PartialEq, Default)]
 pub struct Routes {
-    hosts: BTreeMap<String, Paths>,
-}
-
-/// The paths of one host, without a slash at the end where all below them is meant.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Paths {
-    /// Whose host it is.
-    namespace: String,
-    /// Whether a `tls` is for it.
-    has_tls: bool,
-    exact: BTreeMap<String, Arc<Route>>,
-    below: BTreeMap<String, Arc<Route>>,
-    /// For what no path of any host fits.
-    default: Option<Arc<Route>>,
-}
-
-impl Terms {
-    fn of(ingress: &Ingress) -> Terms {
-        let said = |name: &str| ingress.metadata.annotations.as_ref()?.get(&format!("{PREFIX}{name}"));
-        let number = |name: &str| said(name).and_then(|text| text.parse::<u64>().ok()).filter(|number| *number > 0);
-        Terms {
-            to_https: said("ssl-redirect").is_none_or(|text| text != "false"),
-            body_bytes_max: number("body-mib-max").map_or(u64::MAX, |mib| mib.saturating_mul(1 << 20)),
-            answer_timeout: number("answer-timeout-seconds").map_or(ANSWER_TIMEOUT, Duration::from_secs),
-        }
-    }
-}
-
-impl Paths {
-    fn add(&mut self, kind: &str, path: &str, route: Arc<Route>) {
-        match kind {
-            "Exact" => self.exact.entry(path.to_owned()).or_insert(route),
-            // What is left to the implementation is a prefix too.
-            _ => self.below.entry(path.strip_suffix('/').unwrap_or(path).to_owned()).or_insert(route),
-        };
-    }
-
-    /// The longest that fits, element by element.
-    fn find(&self, path: &str) -> Option<&Arc<Route>> {
-        let above = std::iter::successors(Some(path), |path| Some(path.rsplit_once('/')?.0));
-        self.exact.get(path).or_else(|| above.into_iter().find_map(|path| self.below.get(path)))
-    }
+    ingresses: Sites,
+    listeners: BTreeMap<u16, (Transport, Sites)>,
+    challenges: Vec<String>,
 }
 
 impl Routes {
-    /// What these Ingresses say together.
-    pub fn new<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> Routes {
-        let mut routes = Routes::default();
-        oldest_first(ingresses).into_iter().for_each(|ingress| routes.add(ingress));
-        routes
-    }
-
-    fn add(&mut self, ingress: &Ingress) {
-        let Some(spec) = &ingress.spec else { return };
-        let (namespace, terms) = (ingress.metadata.namespace.as_deref().unwrap_or_default(), Terms::of(ingress));
-        let route = |backend: &IngressBackend| {
-            Some(Arc::new(Route { target: target(namespace, backend)?, terms: terms.clone() }))
-        };
-        for rule in spec.rules.iter().flatten() {
-            let Some(paths) = self.claim(hosts::of_rule(rule), namespace) else { continue };
-            for path in rule.http.iter().flat_map(|http| &http.paths) {
-                if let Some(route) = route(&path.backend) {
-                    paths.add(&path.path_type, path.path.as_deref().unwrap_or("/"), route);
-                }
+    /// What these say together. Routes of the same second count in the order in which they come.
+    pub fn new<'a>(all: impl IntoIterator<Item = &'a Ingress>, parts: impl IntoIterator<Item = &'a Part>) -> Routes {
+        let (mut whole, mut routes) = (Routes { ingresses: ingresses::sites(all), ..Routes::default() }, Vec::new());
+        for part in parts {
+            match part {
+                Part::Listeners(listeners) => listeners.iter().for_each(|listener| whole.listen(listener)),
+                Part::Route(route) => routes.push(route),
+                Part::Challenges(answers) => whole.challenges.clone_from(answers),
             }
         }
-        let (default, with_tls) = (spec.default_backend.as_ref().and_then(route), hosts::with_tls(ingress));
-        for host in hosts::of(ingress) {
-            let has_tls = with_tls.contains_key(&host);
-            let Some(paths) = self.claim(host, namespace) else { continue };
-            paths.has_tls |= has_tls;
-            if paths.default.is_none() {
-                paths.default.clone_from(&default);
+        routes.sort_by_key(|route| route.since);
+        routes.into_iter().for_each(|route| whole.attach(route));
+        whole
+    }
+
+    fn listen(&mut self, listener: &Listener) {
+        let Listener { port, host, protocol, since, secrets } = listener.clone();
+        let (_, sites) = self.listeners.entry(port).or_insert((protocol.transport(), Sites::new()));
+        let site = Site { protocol: Some(protocol), since, has_tls: false, secrets, hosts: BTreeMap::new() };
+        sites.insert(key(&host).to_owned(), site);
+    }
+
+    fn attach(&mut self, route: &Route) {
+        let choices = route.rules.iter().flat_map(|rule| {
+            let action = Arc::new(rule.action.clone());
+            rule.matches.iter().map(move |when| Choice::new(when.clone(), action.clone()))
+        });
+        let choices: Vec<_> = choices.collect();
+        for at in &route.attachments {
+            let site = self.listeners.get_mut(&at.port).and_then(|(_, sites)| sites.get_mut(key(&at.listener_host)));
+            let Some(site) = site else { continue };
+            for host in &at.hosts {
+                let paths = site.hosts.entry(key(host).to_owned()).or_insert_with(|| Paths::new(route.since));
+                choices.iter().for_each(|choice| Arc::make_mut(paths).add(choice.clone()));
             }
         }
     }
 
-    /// The paths of a host, for the namespace that has it; who asks first gets it.
-    fn claim(&mut self, host: String, namespace: &str) -> Option<&mut Paths> {
-        let first = || Paths { namespace: namespace.to_owned(), ..Paths::default() };
-        Some(self.hosts.entry(host).or_insert_with(first)).filter(|paths| paths.namespace == namespace)
+    /// `host` is in lower case and without a port.
+    pub(crate) fn site(&self, entry: Entry, host: &str) -> Option<&Site> {
+        let listeners = self.listeners.get(&entry.port).filter(|(transport, _)| *transport == entry.transport);
+        let listener = listeners.and_then(|(_, sites)| keys(host).find_map(|key| sites.get_key_value(key)));
+        let ingress = near_keys(host).into_iter().find_map(|key| self.ingresses.get_key_value(key));
+        let rivals = ingress.filter(|_| entry.has_ingresses).into_iter().chain(listener);
+        let best = rivals.min_by_key(|(key, site)| {
+            let named = if key.is_empty() { site.names_since(host) } else { Some(site.since) };
+            (named.unwrap_or(i64::MAX), !site.hosts.contains_key(""), site.since)
+        });
+        best.map(|(_, site)| site)
     }
 
-    /// Whether a host, as rules name it, belongs to a namespace.
-    pub(crate) fn is_of(&self, host: &str, namespace: &str) -> bool {
-        self.hosts.get(host).is_some_and(|paths| paths.namespace == namespace)
+    /// What an authority that asks for this path is to hear.
+    pub(crate) fn challenge(&self, path: &str) -> Option<&String> {
+        let token = path.strip_prefix(CHALLENGES)?;
+        self.challenges.iter().find(|answer| answer.split('.').next() == Some(token))
     }
 
-    /// What is for a host, the most exact first; all of the namespace that has it.
-    fn fitting(&self, host: &str) -> impl Iterator<Item = &Paths> + Clone {
-        let found = names(host).map(|name| self.hosts.get(&*name));
-        let owner = found.into_iter().flatten().next().map(|paths| &paths.namespace);
-        found.into_iter().flatten().filter(move |paths| Some(&paths.namespace) == owner)
+    pub(crate) fn listeners(&self) -> impl Iterator<Item = &Site> {
+        self.listeners.values().flat_map(|(_, sites)| sites.values())
     }
 
-    /// Where a request goes. `host` is in lower case and without a port.
-    pub fn find(&self, host: &str, path: &str) -> Option<&Arc<Route>> {
-        let mut hosts = self.fitting(host);
-        hosts.clone().find_map(|paths| paths.find(path)).or_else(|| hosts.find_map(|paths| paths.default.as_ref()))
+    /// Those of Gateways.
+    pub(crate) fn ports(&self) -> impl Iterator<Item = (u16, Transport)> {
+        self.listeners.iter().map(|(port, (transport, _))| (*port, *transport))
     }
 
-    /// Whether the namespace that has a host wants it served with TLS, whatever became of the certificate.
-    pub fn has_tls(&self, host: &str) -> bool {
-        self.fitting(host).any(|paths| paths.has_tls)
+    /// Where certificates are: `NAMESPACE/NAME`.
+    pub fn secrets(&self) -> BTreeSet<&String> {
+        self.ingresses.values().chain(self.listeners()).flat_map(|site| &site.secrets).collect()
     }
 
     /// Everything to which a request may go.
     pub fn targets(&self) -> BTreeSet<&Target> {
-        let routes = self
-            .hosts
-            .values()
-            .flat_map(|paths| paths.exact.values().chain(paths.below.values()).chain(&paths.default));
-        routes.map(|route| &route.target).collect()
+        let hosts = self.ingresses.values().chain(self.listeners()).flat_map(|site| site.hosts.values());
+        let shares = hosts.flat_map(|paths| paths.choices()).flat_map(|choice| &choice.action.shares);
+        shares.filter_map(|share| share.target.as_ref()).collect()
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.hosts.is_empty()
+    pub fn has_ingresses(&self) -> bool {
+        !self.ingresses.is_empty()
     }
-}
-
-/// None for a backend that is no Service: nobody serves such.
-fn target(namespace: &str, backend: &IngressBackend) -> Option<Target> {
-    let service = backend.service.as_ref()?;
-    let port = service.port.as_ref()?;
-    let number = port.number.and_then(|number| u16::try_from(number).ok()).map(Port::Number);
-    let port = number.or_else(|| port.name.clone().map(Port::Name))?;
-    Some(Target { namespace: namespace.to_owned(), service: service.name.clone(), port })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use serde_json::json;
+    use skiff_routing::{Action, Attachment, Match, Pair, Protocol, Rule};
 
-    /// An Ingress of the namespace `d`, made at a second; each rule is `HOST TYPE PATH SERVICE`, with `-` for no host.
-    fn ingress(second: u32, rules: &[&str], default: Option<&str>) -> Ingress {
-        let backend = |name: &str| json!({"service": {"name": name, "port": {"number": 80}}});
-        let rules = rules.iter().map(|rule| {
-            let words: Vec<&str> = rule.split(' ').collect();
-            let path = json!({"pathType": words[1], "path": words[2], "backend": backend(words[3])});
-            match words[0] {
-                "-" => json!({"http": {"paths": [path]}}),
-                host => json!({"host": host, "http": {"paths": [path]}}),
-            }
-        });
-        let mut spec = json!({"rules": rules.collect::<Vec<_>>()});
-        if let Some(default) = default {
-            spec["defaultBackend"] = backend(default);
-        }
-        let made = format!("2026-01-01T00:00:{second:02}Z");
-        let metadata = json!({"name": format!("i{second}"), "namespace": "d", "creationTimestamp": made});
-        serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
+    fn listener(host: &str, since: i64) -> Part {
+        Part::Listeners(vec![Listener {
+            port: 80,
+            host: host.into(),
+            protocol: Protocol::Http,
+            since,
+            secrets: vec![],
+        }])
     }
 
-    fn goes(routes: &Routes, url: &str) -> String {
-        let (host, path) = url.split_at(url.find('/').unwrap());
-        routes.find(host, path).map_or("-".into(), |route| route.target.service.clone())
+    fn route(name: &str, since: i64, [listener, host]: [&str; 2], when: Match) -> Part {
+        let attachments = vec![Attachment { port: 80, listener_host: listener.into(), hosts: vec![host.into()] }];
+        let action = Action { source: name.into(), ..Action::default() };
+        Part::Route(Route { since, attachments, rules: vec![Rule { matches: vec![when], action }] })
     }
 
-    /// The table of the documentation, "Examples", with more.
-    #[test]
-    fn paths_match_by_elements() {
-        let check = |kind: &str, path: &str, asked: &str, expect: bool| {
-            let routes = Routes::new(&[ingress(0, &[&format!("- {kind} {path} s")], None)]);
-            assert_eq!(goes(&routes, &format!("h{asked}")) == "s", expect, "{kind} {path} {asked}");
-        };
-        for asked in ["/", "/any", "/any/more/"] {
-            check("Prefix", "/", asked, true);
-            check("ImplementationSpecific", "/", asked, true);
-        }
-        check("Exact", "/foo", "/foo", true);
-        check("Exact", "/foo", "/bar", false);
-        check("Exact", "/foo", "/foo/", false);
-        check("Exact", "/foo/", "/foo", false);
-        check("Prefix", "/foo", "/foo", true);
-        check("Prefix", "/foo", "/foo/", true);
-        check("Prefix", "/foo/", "/foo", true);
-        check("Prefix", "/foo/", "/foo/", true);
-        check("Prefix", "/aaa/bb", "/aaa/bbb", false);
-        check("Prefix", "/aaa/bbb", "/aaa/bbb", true);
-        check("Prefix", "/aaa/bbb/", "/aaa/bbb", true);
-        check("Prefix", "/aaa/bbb", "/aaa/bbb/", true);
-        check("Prefix", "/aaa/bbb", "/aaa/bbb/ccc", true);
-        check("Prefix", "/aaa/bbb", "/aaa/bbbxyz", false);
-        check("Prefix", "/Foo", "/foo", false);
+    /// `METHOD HOST PATH HEADER...`, each header with the value 1.
+    fn check(routes: &Routes, asked: &str, expect: &str) {
+        let words: Vec<_> = asked.split(' ').collect();
+        let request = http::Request::builder().method(words[0]).uri(words[2]);
+        let request = words[3..].iter().fold(request, |request, name| request.header(*name, "1")).body(()).unwrap();
+        let site = routes.site(Entry { port: 80, transport: Transport::Plain, has_ingresses: true }, words[1]);
+        let found = site.and_then(|site| site.find(words[1], &request));
+        assert_eq!(found.map_or("-", |choice| &choice.action.source), expect, "{asked}");
     }
 
     #[test]
-    fn the_longest_path_wins_and_of_equals_the_exact_one() {
-        let rules = [
-            "- Prefix / root",
-            "- Prefix /aaa a",
-            "- Prefix /aaa/bbb b",
-            "- Exact /aaa exact",
-            "- Exact /aaa/bbb/ slash",
+    fn the_most_exact_rule_is_taken() {
+        let at = |path: &str| Match { path: path.into(), ..Match::default() };
+        let ones = |names: &[&str]| names.iter().map(|name| Pair { name: (*name).into(), value: "1".into() }).collect();
+        let parts = [
+            route("newer", 2, ["", ""], at("/")),
+            route("older", 1, ["", ""], at("/")),
+            route("query", 3, ["", ""], Match { query: ones(&["q", "r"]), ..at("/") }),
+            route("header", 3, ["", ""], Match { headers: ones(&["A"]), ..at("/") }),
+            route("headers", 3, ["", ""], Match { headers: ones(&["a", "b"]), ..at("/") }),
+            route("method", 3, ["", ""], Match { method: Some("PUT".into()), ..at("/") }),
+            route("last", 3, ["", ""], Match { last: Some("Say".into()), ..at("/") }),
+            route("prefix", 3, ["", ""], at("/p/")),
+            route("exact", 3, ["", ""], Match { is_exact: true, ..at("/p") }),
+            route("wild", 3, ["", "*.w"], Match { headers: ones(&["a"]), ..at("/") }),
+            listener("", 0),
+            listener("*.own.w", 0),
         ];
-        let routes = Routes::new(&[ingress(0, &rules, None)]);
-        let check = |asked: &str, expect: &str| assert_eq!(goes(&routes, asked), expect, "{asked}");
-        check("h/", "root");
-        check("h/aaa", "exact");
-        check("h/aaa/", "a");
-        check("h/aaa/ccc", "a");
-        check("h/aaa/bbb", "b");
-        check("h/aaa/bbb/", "slash");
-        check("h/aaa/bbb/ccc", "b");
-        check("h/ccc", "root");
+        let routes = Routes::new([], &parts);
+        check(&routes, "GET h /px b", "older");
+        check(&routes, "GET h /?r=%31&q=1", "query");
+        check(&routes, "GET h /?r=2&r=1&q=1", "older");
+        check(&routes, "GET h /?r=1&q=1 a", "header");
+        check(&routes, "GET h / a b", "headers");
+        check(&routes, "PUT h / a b", "method");
+        check(&routes, "POST h /any.Service/Say a b", "last");
+        check(&routes, "PUT h /p/x a b", "prefix");
+        check(&routes, "PUT h /p", "exact");
+        check(&routes, "GET x.y.w /p a", "wild");
+        check(&routes, "GET x.y.w /p", "exact");
+        check(&routes, "GET w / a", "header");
+        check(&routes, "GET x.own.w / a", "-");
     }
 
     #[test]
-    fn hosts_go_from_the_exact_to_any() {
-        let rules = ["foo.example Prefix / one", "*.foo.example Prefix / wild", "www.foo.example Prefix /own www"];
-        let own = ingress(0, &[rules[0], rules[1], rules[2]], Some("own"));
-        let routes = Routes::new(&[own, ingress(1, &[], Some("any")), ingress(2, &["- Exact /health health"], None)]);
-        let check = |asked: &str, expect: &str| assert_eq!(goes(&routes, asked), expect, "{asked}");
-        check("foo.example/", "one");
-        check("bar.foo.example/x", "wild");
-        check("baz.bar.foo.example/x", "any");
-        check("www.foo.example/own/x", "www");
-        check("www.foo.example/x", "wild");
-        check("other.example/", "any");
-        check("other.example/health", "health");
-        check("localhost/", "any");
-        assert_eq!(goes(&Routes::new(&[ingress(0, &rules, None)]), "other.example/"), "-");
-    }
-
-    #[test]
-    fn a_default_is_for_its_own_hosts_and_without_rules_for_all() {
-        let routes = Routes::new(&[ingress(0, &["a.example Exact /x x"], Some("own"))]);
-        assert_eq!([goes(&routes, "a.example/y"), goes(&routes, "b.example/y")], ["own", "-"]);
-    }
-
-    #[test]
-    fn the_older_ingress_keeps_what_both_claim() {
-        let (older, newer) =
-            (ingress(1, &["a.example Prefix /x older"], None), ingress(2, &["A.example Prefix /x/ newer"], None));
-        assert_eq!(goes(&Routes::new(&[newer, older]), "a.example/x"), "older");
-    }
-
-    fn of(namespace: &str, mut ingress: Ingress) -> Ingress {
-        ingress.metadata.namespace = Some(namespace.into());
-        ingress
-    }
-
-    #[test]
-    fn a_host_belongs_to_the_namespace_that_had_it_first() {
-        let victim = ingress(1, &["a.example Prefix /api api"], None);
-        let thief = ["a.example Prefix /login t", "a.example Exact /api t", "*.example Prefix / t", "- Prefix / t"];
-        let routes = Routes::new(&[victim, of("other", ingress(2, &thief, Some("t")))]);
-        let check = |asked: &str, expect: &str| assert_eq!(goes(&routes, asked), expect, "{asked}");
-        check("a.example/api", "api");
-        check("a.example/login", "-");
-        check("b.example/login", "t");
-        check("c.other/", "t");
-    }
-
-    #[test]
-    fn only_the_namespace_of_a_host_sends_its_clients_to_https() {
-        let tls = |mut ingress: Ingress, tls: Value| {
-            ingress.spec.as_mut().unwrap().tls = serde_json::from_value(tls).unwrap();
-            ingress
+    fn of_an_ingress_and_a_gateway_the_older_has_a_host() {
+        let both = |host: &str, gateway: (&str, i64), attached: (&str, i64), expect: &str| {
+            let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
+            let ingress = json!({"metadata": {"creationTimestamp": "1970-01-01T00:00:05Z"},
+                "spec": {"rules": [{"host": host}], "defaultBackend": backend}});
+            let parts =
+                [listener(gateway.0, gateway.1), route("G", attached.1, [gateway.0, attached.0], Match::default())];
+            check(&Routes::new([&serde_json::from_value(ingress).unwrap()], &parts), "GET a.x /", expect);
         };
-        let check = |namespace: &str, rules: &[&str], said: Value, expect: bool| {
-            let plain = ingress(1, &["a.example Prefix / web"], None);
-            let routes = Routes::new(&[plain, of(namespace, tls(ingress(2, rules, Some("x")), said.clone()))]);
-            assert_eq!(routes.has_tls("a.example"), expect, "{namespace} {rules:?} {said}");
-        };
-        let (any, named) = (json!([{"secretName": "s"}]), json!([{"secretName": "s", "hosts": ["a.example"]}]));
-        check("other", &[], any.clone(), false);
-        check("other", &[], named.clone(), false);
-        check("other", &["a.example Prefix /x x"], named.clone(), false);
-        check("other", &["*.example Prefix / x"], any, false);
-        check("d", &["b.example Prefix / x"], named.clone(), false);
-        check("d", &["a.example Prefix /x x"], named, true);
-    }
-
-    #[test]
-    fn annotations_set_the_terms() {
-        let check = |annotations: Value, expect: (bool, u64, u64)| {
-            let ingress: Ingress = serde_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap();
-            let terms = Terms::of(&ingress);
-            assert_eq!((terms.to_https, terms.body_bytes_max, terms.answer_timeout.as_secs()), expect, "{annotations}");
-        };
-        check(json!({}), (true, u64::MAX, 60));
-        let all = json!({"ingress.skiff.dev/ssl-redirect": "false", "ingress.skiff.dev/body-mib-max": "2", "ingress.skiff.dev/answer-timeout-seconds": "5"});
-        check(all, (false, 2 << 20, 5));
-        check(
-            json!({"ingress.skiff.dev/body-mib-max": "much", "ingress.skiff.dev/answer-timeout-seconds": "0"}),
-            (true, u64::MAX, 60),
-        );
+        both("a.x", ("a.x", 9), ("a.x", 1), "Ingress /");
+        both("a.x", ("*.x", 1), ("*.x", 9), "G");
+        both("a.x", ("", 1), ("", 1), "Ingress /");
+        both("a.x", ("", 1), ("a.x", 9), "Ingress /");
+        both("a.x", ("", 1), ("a.x", 2), "G");
+        both("", ("", 9), ("a.x", 9), "G");
+        both("", ("", 1), ("b.x", 1), "Ingress /");
     }
 }

@@ -4,9 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use skiff_routing::Target;
 
 use crate::certificates::Certificates;
-use crate::routes::{Routes, Target};
+use crate::routes::Routes;
 
 /// What pods are spoken to in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -41,6 +41,7 @@ impl Progress {
         loop {
             let until = self.moved() + limit;
             tokio::select! {
+                biased;
                 answer = &mut answer => return Some(answer),
                 () = tokio::time::sleep_until(until) => if self.moved() + limit <= until { return None },
             }

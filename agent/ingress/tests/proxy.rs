@@ -70,8 +70,8 @@ const RELAY: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 0, 0, 99);
 
 struct World {
     port: u16,
-    _server: Server,
-    _table: watch::Sender<Arc<Table>>,
+    server: Server,
+    table: watch::Sender<Arc<Table>>,
 }
 
 /// A proxy that brings `a.example` to these pods.
@@ -87,15 +87,14 @@ async fn bounded(endpoints: &[SocketAddr], speaks: Speaks, annotations: Value, b
         json!({"metadata": {"namespace": "d", "name": "i", "annotations": annotations}, "spec": {"rules": rules}});
     let ingress: Ingress = serde_json::from_value(ingress).unwrap();
     let mut table = Table::default();
-    table.routes = Arc::new(Routes::new([&ingress]));
+    table.routes = Arc::new(Routes::new([&ingress], []));
     let target = table.routes.targets().into_iter().next().unwrap().clone();
     table.set_backend(&target, Some(Backend { endpoints: endpoints.to_vec(), speaks }));
     let (sender, table) = watch::channel(Arc::new(table));
-    let server =
-        Server::start(Ports { http: Some(0), https: None }, bounds, Arc::new(|from| from == RELAY), table).unwrap();
+    let server = Server::start(Ports { http: Some(0), https: None }, bounds, Arc::new(|from| from == RELAY), table);
     let mut listening = server.listening();
     let port = listening.wait_for(|now| !now.ports.is_empty()).await.unwrap().ports[0];
-    World { port, _server: server, _table: sender }
+    World { port, server, table: sender }
 }
 
 impl World {
@@ -216,7 +215,7 @@ async fn a_port_that_somebody_has_is_told() {
     let port = taken.local_addr().unwrap().port();
     let world = world(&[], Speaks::Http1, json!({})).await;
     let ports = Ports { http: Some(port), https: Some(0) };
-    let server = Server::start(ports, Bounds::default(), Arc::new(|_| false), world._table.subscribe()).unwrap();
+    let server = Server::start(ports, Bounds::default(), Arc::new(|_| false), world.table.subscribe());
     let mut listening = server.listening();
     let now = listening.wait_for(|now| !now.refused.is_empty()).await.unwrap().clone();
     assert!(now.ports.len() == 1 && now.refused[0].contains(&port.to_string()), "{now:?}");
@@ -283,4 +282,83 @@ async fn only_a_load_balancer_is_believed_who_its_client_is() {
     stream.write_all(format!("{relayed}\r\n\r\n").as_bytes()).await.unwrap();
     let (mut asked, _) = tokio::time::timeout(Duration::from_secs(20), pod.accept()).await.unwrap().unwrap();
     assert!(head(&mut asked).await.unwrap().to_lowercase().contains("x-forwarded-for: 192.0.2.7\r\n"));
+}
+
+async fn soon<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(30), work).await.expect("it takes for ever")
+}
+
+/// A request that has reached a pod: the client's end, and the pod's.
+async fn under_way(world: &World, pod: &TcpListener) -> (TcpStream, TcpStream) {
+    let mut client = TcpStream::connect(("127.0.0.1", world.port)).await.unwrap();
+    client.write_all(format!("{GET}\r\n\r\n").as_bytes()).await.unwrap();
+    let (mut asked, _) = soon(pod.accept()).await.unwrap();
+    head(&mut asked).await.unwrap();
+    (client, asked)
+}
+
+#[tokio::test]
+async fn slow_lorises_go_though_they_keep_sending_and_others_get_their_places() {
+    let (at, _) = pod(Pod::Keeps).await;
+    let bounds = Bounds { connections: 20, head_timeout: Duration::from_secs(1), ..Bounds::default() };
+    let world = bounded(&[at], Speaks::Http1, json!({}), bounds).await;
+    let mut lorises = tokio::task::JoinSet::new();
+    for _ in 0..30 {
+        let mut stream = TcpStream::connect(("127.0.0.1", world.port)).await.unwrap();
+        stream.write_all(format!("{GET}\r\nx: ").as_bytes()).await.unwrap();
+        lorises.spawn(async move {
+            while stream.write_all(b"x").await.is_ok() {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        });
+    }
+    assert!(world.ask(GET, "").await.ends_with("ahoy"));
+    soon(lorises.join_all()).await;
+}
+
+#[tokio::test]
+async fn a_client_that_reads_nothing_does_not_hold_a_pod() {
+    let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let bounds = Bounds { stall_timeout: Duration::from_millis(500), ..Bounds::default() };
+    let world = bounded(&[pod.local_addr().unwrap()], Speaks::Http1, json!({}), bounds).await;
+    let (_client, mut asked) = under_way(&world, &pod).await;
+    asked.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+    soon(async { while asked.write_all(&[0; 1 << 16]).await.is_ok() {} }).await;
+}
+
+#[tokio::test]
+async fn draining_answers_what_is_under_way_and_takes_no_more() {
+    let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let world = world(&[pod.local_addr().unwrap()], Speaks::Http1, json!({})).await;
+    let (mut client, mut asked) = under_way(&world, &pod).await;
+    let closed = async { while TcpStream::connect(("127.0.0.1", world.port)).await.is_ok() {} };
+    tokio::select! {
+        () = world.server.drain() => panic!("a request was left without its answer"),
+        () = soon(closed) => {}
+    }
+    asked.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nahoy").await.unwrap();
+    let said = String::from_utf8(end(&mut client).await).unwrap();
+    assert!(said.contains("connection: close") && said.ends_with("ahoy"), "{said}");
+    soon(world.server.drain()).await;
+}
+
+#[tokio::test]
+async fn the_time_of_a_route_is_for_the_whole_answer() {
+    use skiff_routing::{Action, Attachment, Listener, Match, Part, Protocol, Route, Rule, Share, Terms};
+    let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let world = world(&[pod.local_addr().unwrap()], Speaks::Http1, json!({})).await;
+    world.table.send_modify(|table| {
+        let shares = vec![Share { weight: 1, target: table.routes.targets().pop_first().cloned(), ..Share::default() }];
+        let terms = Terms { whole_timeout: Some(Duration::from_secs(2)), ..Terms::default() };
+        let rules =
+            vec![Rule { matches: vec![Match::default()], action: Action { shares, terms, ..Action::default() } }];
+        let attachments = vec![Attachment { port: 0, listener_host: String::new(), hosts: vec![String::new()] }];
+        let listener = Listener { port: 0, host: String::new(), protocol: Protocol::Http, since: 0, secrets: vec![] };
+        let parts = [Part::Listeners(vec![listener]), Part::Route(Route { since: 0, attachments, rules })];
+        Arc::make_mut(table).routes = Arc::new(Routes::new([], &parts));
+    });
+    let (mut client, mut asked) = under_way(&world, &pod).await;
+    asked.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nahoy").await.unwrap();
+    assert!(world.ask(GET, "").await.starts_with("HTTP/1.1 504"));
+    assert!(end(&mut client).await.ends_with(b"ahoy"));
 }

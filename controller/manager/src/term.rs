@@ -26,7 +26,7 @@ pub struct Leading {
 
 impl Leading {
     /// The API as a controller's service account has it, for writes that end with this term.
-    pub(crate) fn client(&self, account: &str) -> Client {
+    pub fn client(&self, account: &str) -> Client {
         let user = match account {
             skiff_reconcile::MANAGER => UserInfo::new(account, []),
             account => UserInfo::service_account("kube-system", account, ""),

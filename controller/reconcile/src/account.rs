@@ -41,7 +41,7 @@ pub fn account(controller: &str, action: &Action) -> &'static str {
         ("nodes" | "subnets", _) => "node-controller",
         ("balancers", _) => "service-controller",
         // Upstream has none: who serves Ingresses there comes from elsewhere.
-        ("ingresses", _) => "ingress-controller",
+        ("ingresses" | "gateways", _) => "ingress-controller",
         ("pods" | "finishedpods", _) => "pod-garbage-collector",
         ("namespaces", _) => "namespace-controller",
         ("accounts", "configmaps") => "root-ca-cert-publisher",

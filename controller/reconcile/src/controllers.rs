@@ -27,6 +27,7 @@ pub const CONTROLLERS: &[&dyn Controller] = &[
     &protection::Protection,
     &outside::Balancers,
     &outside::Ingresses,
+    &outside::Gateways,
     &podgc::OrphanedPods,
     &podgc::FinishedPods,
     &garbage::Garbage,

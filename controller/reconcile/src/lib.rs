@@ -77,4 +77,5 @@ pub use action::{Action, Context, EventNote, Liveness, NodeLiveness, Plan, PodRa
 pub use controller::{Controller, Reads};
 pub use controllers::CONTROLLERS;
 pub use order::lines;
+pub use outside::{acme, gateway};
 pub use questions::questions;

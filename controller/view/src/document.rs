@@ -1,4 +1,4 @@
-//! Objects that are kept as their JSON: those by which volume drivers are steered, of which some are of kinds that users define.
+//! Objects that are kept as their JSON: those by which volume drivers and Gateways are steered, of which some are of kinds that users define.
 
 use crate::identity::Identity;
 use crate::metadata::Metadata;

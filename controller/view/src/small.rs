@@ -24,6 +24,11 @@ pub struct Secret {
     pub purpose: Purpose,
 }
 
+impl Secret {
+    /// The type of one whose `token` holds key authorizations.
+    pub const CHALLENGES: &str = "skiff.dev/acme-challenges";
+}
+
 /// What a Secret is for, by its type.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Purpose {
@@ -31,6 +36,10 @@ pub enum Purpose {
     Join { expires: Option<Timestamp> },
     /// The token of a ServiceAccount (`kubernetes.io/service-account-token`).
     Account(Box<Credential>),
+    /// What looks like a certificate and its key, whatever the type.
+    Certificate,
+    /// What nodes are to answer to an authority of ACME, a line each ([`Secret::CHALLENGES`]).
+    Challenges(Box<str>),
     /// Somebody else's business.
     Other,
 }
@@ -69,6 +78,10 @@ struct Data<T> {
     namespace: Option<T>,
     token: Option<T>,
     expiration: Option<T>,
+    #[serde(rename = "tls.crt")]
+    certificate: Option<T>,
+    #[serde(rename = "tls.key")]
+    key: Option<T>,
 }
 
 impl Row for ConfigMap {
@@ -102,6 +115,8 @@ impl Row for Secret {
     fn new(json: SecretJson, rest: Metadata, Around { identity, .. }: Around<'_>) -> Secret {
         let text = |entry: Option<ByteString>| entry.and_then(|e| String::from_utf8(e.0).ok()).unwrap_or_default();
         let annotation = |labels: &Labels, name: &str| labels.get(name).cloned().unwrap_or_default();
+        let is_pair =
+            text(json.data.certificate).contains("CERTIFICATE-----") && text(json.data.key).contains("KEY-----");
         let purpose = match json.kind.as_str() {
             "bootstrap.kubernetes.io/token" => Purpose::Join { expires: parse_time(&text(json.data.expiration)) },
             "kubernetes.io/service-account-token" => Purpose::Account(Box::new(Credential {
@@ -111,6 +126,8 @@ impl Row for Secret {
                 ca: text(json.data.ca),
                 has_token: json.data.token.is_some_and(|token| !token.0.is_empty()),
             })),
+            Secret::CHALLENGES => Purpose::Challenges(text(json.data.token).into()),
+            _ if is_pair => Purpose::Certificate,
             _ => Purpose::Other,
         };
         Secret { identity, purpose }

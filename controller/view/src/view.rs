@@ -92,6 +92,13 @@ tables! {
     network_policies: NetworkPolicy = ("networking.k8s.io", "networkpolicies"),
     ingresses: Ingress = ("networking.k8s.io", "ingresses"),
     ingress_classes: IngressClass = ("networking.k8s.io", "ingressclasses"),
+    gateway_classes: Document = ("gateway.networking.k8s.io", "gatewayclasses"),
+    gateways: Document = ("gateway.networking.k8s.io", "gateways"),
+    http_routes: Document = ("gateway.networking.k8s.io", "httproutes"),
+    grpc_routes: Document = ("gateway.networking.k8s.io", "grpcroutes"),
+    tls_routes: Document = ("gateway.networking.k8s.io", "tlsroutes"),
+    tcp_routes: Document = ("gateway.networking.k8s.io", "tcproutes"),
+    reference_grants: Document = ("gateway.networking.k8s.io", "referencegrants"),
     autoscalers: HorizontalPodAutoscaler = ("autoscaling", "horizontalpodautoscalers"),
     events: Event = ("", "events"),
 }

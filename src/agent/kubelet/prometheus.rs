@@ -80,7 +80,7 @@ pub fn own(node: &str, pods: &[((String, String), VisiblePod)], answered: [u64; 
     let running = containers.filter(|(_, container)| container.running.is_some()).count();
     let mut family = Family::new(&mut out, "kubelet_running_containers", "gauge", "Containers by their state");
     family.line(&[("container_state", "running")], running, 0);
-    let help = "Requests to Ingresses that this node has answered";
+    let help = "Requests to Ingresses and Gateways that this node has answered";
     let mut family = Family::new(&mut out, "skiff_ingress_answers_total", "counter", help);
     for (class, count) in answered.iter().enumerate().skip(1) {
         family.line(&[("status", &format!("{class}xx"))], count, 0);

@@ -18,6 +18,7 @@ mod documents;
 pub mod drill;
 pub mod exec;
 pub mod explain;
+pub mod gateway;
 pub mod get;
 pub mod image;
 mod jsonpath;
@@ -57,6 +58,7 @@ pub enum Verb {
     Rebalance(rebalance::Options),
     Scale(scale::Options),
     Image(image::Options),
+    Gateway(gateway::Options),
     Member(member::Options),
     Policy(policy::Options),
     Token(token::Options),
@@ -79,6 +81,7 @@ pub async fn run(verb: Verb) -> anyhow::Result<ExitCode> {
         Verb::Rebalance(options) => rebalance::run(options).await,
         Verb::Scale(options) => scale::run(options).await,
         Verb::Image(options) => image::run(options).await,
+        Verb::Gateway(options) => gateway::run(options).await,
         Verb::Member(options) => member::run(options).await,
         Verb::Policy(options) => policy::run(options).await,
         Verb::Token(options) => token::run(options).await,

@@ -29,17 +29,22 @@ fn rule(host: &str, paths: &[(&str, Value)]) -> Value {
     json!({"host": host, "http": {"paths": paths.iter().map(path).collect::<Vec<_>>()}})
 }
 
-pub fn all(local: &Local) -> anyhow::Result<()> {
-    let kubectl = begin(local, "ingresses")?;
-    let outside = Outside::of(local)?;
+/// A pod that runs [`ECHO`], and its Service.
+pub fn echo(kubectl: &Kubectl<'_>) -> anyhow::Result<()> {
     let echo = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "echo", "labels": {"app": "echo"}}, "spec": {
         "terminationGracePeriodSeconds": 0,
         "containers": [{"name": "c", "image": IMAGE, "command": ["nc", "-ll", "-p", "8080", "-e", "sh", "-c", ECHO]}],
     }});
     let mut service = crate::pods::service("echo");
     service["spec"]["ports"][0]["name"] = "http".into();
-    apply(&kubectl, &echo)?;
-    apply(&kubectl, &service)?;
+    apply(kubectl, &echo)?;
+    apply(kubectl, &service)
+}
+
+pub fn all(local: &Local) -> anyhow::Result<()> {
+    let kubectl = begin(local, "ingresses")?;
+    let outside = Outside::of(local)?;
+    echo(&kubectl)?;
     let to_echo = || backend("echo", json!({"name": "http"}));
     let to_web = || backend("web", json!({"number": 80}));
     let ingress = |more: Value| {
@@ -75,8 +80,8 @@ fn routes(outside: &Outside) -> anyhow::Result<()> {
     ensure!(told.iter().all(|part| (said.clone() + "|").contains(part)) && !said.contains("10.9.9.9"), "{said}");
     for (url, part) in [
         ("http://a.wild.example/", "GET / HTTP/1.1"),
-        ("http://wild.example/", "no Ingress has a rule"),
-        ("http://other.example/", "no Ingress has a rule"),
+        ("http://wild.example/", "there is no rule"),
+        ("http://other.example/", "there is no rule"),
         ("http://lost.example/", "is not there"),
     ] {
         let said = outside.ask(node, url, &[])?;
@@ -111,7 +116,7 @@ fn another_protocol(outside: &Outside) -> anyhow::Result<()> {
 }
 
 /// A certificate for a host, in a Secret; gives the file by which curl trusts it.
-fn certificate(kubectl: &Kubectl<'_>, host: &str) -> anyhow::Result<String> {
+pub fn certificate(kubectl: &Kubectl<'_>, host: &str) -> anyhow::Result<String> {
     let made = rcgen::generate_simple_self_signed([host.to_owned()])?;
     let data = json!({"tls.crt": made.cert.pem(), "tls.key": made.signing_key.serialize_pem()});
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls", "metadata": {"name": "tls"}, "stringData": data});

@@ -1,6 +1,8 @@
 //! The outside gets in: a client on a machine that is no node asks the nodes' own addresses.
 
+mod acme;
 pub mod balancers;
+pub mod gateways;
 pub mod ingresses;
 
 use crate::kubectl::Kubectl;

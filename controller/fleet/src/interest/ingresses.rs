@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// See the module.
 #[derive(Default)]
 pub struct Ingresses {
-    /// What each of them reads.
+    /// What each of them reads; without a name, what Gateways read in that namespace.
     served: BTreeMap<Key, Reads>,
     /// The nodes that serve them.
     nodes: BTreeSet<String>,
@@ -43,6 +43,23 @@ impl Ingresses {
         let differs = had != has;
         let readers = Readers { nodes: self.nodes.iter().cloned().collect(), ingress: key.clone(), had, has };
         (told, differs.then_some(readers).into_iter().collect())
+    }
+
+    /// Gateways read these Secrets from now on.
+    pub fn look_at_gateways<'s>(&mut self, secrets: impl Iterator<Item = (&'s str, &'s str)>) -> Vec<Readers> {
+        let mut all = BTreeMap::<Key, [Reads; 2]>::new();
+        all.extend(
+            self.served.extract_if(.., |key, _| key.name.is_empty()).map(|(key, had)| (key, [had, Reads::new()])),
+        );
+        for (namespace, name) in secrets {
+            let (key, secret) = (Key::new(namespace, ""), ("secrets", name.to_owned()));
+            self.served.entry(key.clone()).or_default().insert(secret.clone());
+            all.entry(key).or_default()[1].insert(secret);
+        }
+        let changed = all.into_iter().filter(|(_, [had, has])| had != has);
+        changed
+            .map(|(ingress, [had, has])| Readers { nodes: self.nodes.iter().cloned().collect(), ingress, had, has })
+            .collect()
     }
 
     /// A node came, changed or went: it may serve from now on, or no longer.
@@ -96,5 +113,12 @@ mod tests {
         assert_eq!(ingresses.look_at_node(&view, "n1"), change("n1", &reads, &none));
         put(&mut view, group, "ingresses", &key, None);
         assert_eq!(ingresses.look_at_ingress(&view, &key).1, change("n2", &reads, &none));
+        let mut of_gateways = |secrets: &[(&str, &str)]| {
+            let readers = ingresses.look_at_gateways(secrets.iter().copied()).into_iter();
+            readers.map(|one| Readers { ingress: Key::new(one.ingress.namespace, "web"), ..one }).collect::<Vec<_>>()
+        };
+        assert_eq!(of_gateways(&[("a", "tls")]), change("n2", &none, &reads));
+        assert_eq!(of_gateways(&[("a", "tls")]), []);
+        assert_eq!(of_gateways(&[]), change("n2", &reads, &none));
     }
 }

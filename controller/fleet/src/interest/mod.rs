@@ -15,6 +15,7 @@ mod ingresses;
 mod policies;
 #[cfg(test)]
 mod policy_tests;
+mod routing;
 mod shelf;
 mod shown;
 #[cfg(test)]
@@ -85,6 +86,7 @@ pub struct Interest {
     removals: HashMap<Key, String>,
     policies: Policies,
     ingresses: Ingresses,
+    routing: routing::Routing,
     drains: Drains,
 }
 
@@ -156,6 +158,7 @@ impl Interest {
                 self.look(moment, resource, key, revision, &mut woken);
             }
         }
+        self.look_at_routing(moment, revision, &mut woken);
         self.revision = revision;
         Woken { everyone: true, nodes: self.own.keys().cloned().collect() }
     }
@@ -168,10 +171,15 @@ impl Interest {
         revision: u64,
     ) -> Woken {
         let mut woken = Woken::default();
+        let mut is_rerouted = false;
         for change in changes {
+            is_rerouted = is_rerouted || self.routing.concerns(moment.view, change);
             if let Some(resource) = known(change) {
                 self.look(moment, resource, &change.key, revision, &mut woken);
             }
+        }
+        if is_rerouted {
+            self.look_at_routing(moment, revision, &mut woken);
         }
         woken
     }
@@ -282,6 +290,15 @@ impl Interest {
         let (object, readers) = self.ingresses.look_at_ingress(moment.view, key);
         self.set_readers(moment, readers, woken);
         self.tell_everyone(INGRESSES, key, object, woken);
+    }
+
+    /// The same for all Gateways at once.
+    fn look_at_routing(&mut self, moment: &Moment<'_>, revision: u64, woken: &mut Woken) {
+        for (key, part) in self.routing.look(moment.view, revision) {
+            self.tell_everyone(skiff_routing::RESOURCE, &key, part, woken);
+        }
+        let readers = self.ingresses.look_at_gateways(self.routing.secrets());
+        self.set_readers(moment, readers, woken);
     }
 
     fn set_readers(&mut self, moment: &Moment<'_>, readers: Vec<Readers>, woken: &mut Woken) {

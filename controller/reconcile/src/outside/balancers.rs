@@ -3,7 +3,7 @@
 //! Source of the rules: Kubernetes documentation, "Service" ("type: LoadBalancer"), and "Create an External Load Balancer".
 
 use super::ports::{given, grants, has_its_ports, is_balanced, ports};
-use super::{addresses, is_local, nodes_with_pods, open_nodes, pools, warning};
+use super::{addresses, gateway, is_local, nodes_with_pods, open_nodes, pools, warning};
 use crate::action::{Action, Context, Plan, value};
 use crate::{Controller, Reads};
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, Service};
@@ -33,6 +33,8 @@ impl Controller for Balancers {
             ("discovery.k8s.io", "endpointslices"),
             ("networking.k8s.io", "ingresses"),
             ("networking.k8s.io", "ingressclasses"),
+            (gateway::GROUP, "gateways"),
+            (gateway::GROUP, "gatewayclasses"),
         ])
     }
 
@@ -70,7 +72,7 @@ impl Controller for Balancers {
             return plan;
         }
         let nodes = open_nodes(c);
-        for (key, service, granted) in grants(c.view).services {
+        for (key, service, granted) in grants(c.view, gateway::ports(c.view)).services {
             let wanted = match granted {
                 Ok(()) => match places(c.view, key, service, &nodes) {
                     // The status says who has a port: a short while without a fitting node must not cost it.

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) struct Ingresses;
 
-fn resource() -> Resource {
+pub(super) fn resource() -> Resource {
     Resource::new("networking.k8s.io", "v1", "ingresses")
 }
 
@@ -53,7 +53,7 @@ impl Controller for Ingresses {
         if identity.deleting || c.liveness.is_partitioned() {
             return plan;
         }
-        let taken = grants(c.view).ingresses;
+        let taken = grants(c.view, BTreeSet::new()).ingresses;
         let nodes = open_nodes(c)
             .into_iter()
             .filter(|(_, node)| taken.is_none() && is_true(node, READY) && !ports(node).is_empty());
@@ -90,7 +90,7 @@ fn tell(c: &Context<'_>, plan: &mut Plan, identity: &Identity, reason: &'static 
 }
 
 /// The hosts that an Ingress has rules for, which the API takes in lower case only; an empty one is any.
-fn hosts(ingress: &Ingress) -> BTreeSet<&str> {
+pub(super) fn hosts(ingress: &Ingress) -> BTreeSet<&str> {
     let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
     let hosts: BTreeSet<_> = rules.map(|rule| rule.host.as_deref().unwrap_or_default()).collect();
     if hosts.is_empty() { BTreeSet::from([""]) } else { hosts }
@@ -112,7 +112,7 @@ fn others_hosts<'v>(view: &'v View, key: &Key, ingress: &Ingress) -> BTreeMap<&'
 }
 
 /// The addresses in an Ingress's status.
-fn given(ingress: &Ingress) -> Vec<String> {
+pub(super) fn given(ingress: &Ingress) -> Vec<String> {
     let balancer = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     let places = balancer.into_iter().flat_map(|balancer| balancer.ingress.iter().flatten());
     places.map(|place| place.ip.clone().unwrap_or_default()).collect()

@@ -1,9 +1,15 @@
-//! How the cluster is reached from outside: by its nodes' own addresses, or by those of a pool. Where that is stands in the status of Ingresses and of Services of the type `LoadBalancer`.
+//! How the cluster is reached from outside: by its nodes' own addresses, or by those of a pool. Where that is stands in the status of Ingresses, of Gateways and of Services of the type `LoadBalancer`.
 //!
 //! An Ingress is served by programs on the nodes, so its status follows what nodes say of themselves. A Service is served by rules that follow from its status, so the
 //! status is the decision; one port of the nodes has one owner ([`ports`]).
 
+pub mod acme;
 mod balancers;
+mod claims;
+pub mod gateway;
+mod gateway_status;
+#[cfg(test)]
+mod gateway_tests;
 mod ingresses;
 mod pools;
 mod ports;
@@ -18,6 +24,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub(crate) use balancers::Balancers;
+pub(crate) use gateway_status::Gateways;
 pub(crate) use ingresses::Ingresses;
 
 fn condition<'n>(node: &'n Node, kind: &str) -> Option<&'n NodeCondition> {
@@ -50,7 +57,7 @@ fn addresses(node: &Node) -> Vec<String> {
     [false, true].into_iter().filter_map(first).map(|one| one.address.clone()).collect()
 }
 
-/// A warning about an Ingress or a Service.
+/// A warning about an object.
 fn warning(object: &Identity, kind: &'static str, reason: &'static str, message: String) -> EventNote {
     EventNote {
         resource: (*object.resource).clone(),

@@ -1,4 +1,4 @@
-//! Who has which port of the nodes. Each port has one owner on all nodes: the cluster itself, a Service of the type `LoadBalancer`, or the Ingresses together.
+//! Who has which port of the nodes. Each port has one owner on all nodes: the cluster itself, a Service of the type `LoadBalancer`, or the Ingresses and Gateways together.
 //!
 //! Who has a port keeps it, whatever is made later; of those that wait the oldest comes first. A Service gets all its ports or none, and none that a pod has already.
 
@@ -74,15 +74,15 @@ pub fn has_its_ports(service: &Service) -> bool {
     has.is_some_and(|has| ports(service).iter().all(|port| has.contains(port)))
 }
 
+fn owner(all: &BTreeMap<Port, String>, port: &Port) -> Option<Taken> {
+    let by = all.get(port).map(String::as_str).or(NODE_PORTS.contains(&port.1).then_some("the range of node ports"))?;
+    Some(Taken { port: port.clone(), by: by.into() })
+}
+
 /// Takes ports, all or none.
 fn take(all: &mut BTreeMap<Port, String>, wanted: &[Port], by: &str) -> Result<(), Taken> {
-    for port in wanted {
-        if let Some(by) = all.get(port) {
-            return Err(Taken { port: port.clone(), by: by.clone() });
-        }
-        if NODE_PORTS.contains(&port.1) {
-            return Err(Taken { port: port.clone(), by: "the range of node ports".into() });
-        }
+    if let Some(taken) = wanted.iter().find_map(|port| owner(all, port)) {
+        return Err(taken);
     }
     all.extend(wanted.iter().map(|port| (port.clone(), by.to_owned())));
     Ok(())
@@ -120,8 +120,23 @@ fn grant<'v>(all: &mut BTreeMap<Port, String>, (key, service): (&'v Key, &'v Arc
     (key, service, take(all, &wanted, &format!("the Service {key}")))
 }
 
-/// Who has which port, as the view shows it.
-pub fn grants(view: &View) -> Grants<'_> {
+/// Says of a port of TCP who keeps Gateways from having it.
+pub fn withheld(view: &View) -> impl Fn(u16) -> Option<Taken> {
+    let mut all = reserved(view);
+    // A socket for all addresses would be in the way of the first; to the second, monitors bring their tokens.
+    all.extend(
+        [(53, "the nodes' DNS"), (10250, "what is asked of kubelets")]
+            .map(|(port, by)| (("TCP".into(), port), by.into())),
+    );
+    for (key, service) in view.services.iter().filter(|(_, service)| is_balanced(service)) {
+        let had = given(service).first().into_iter().flat_map(|place| place.ports.iter().flatten());
+        all.extend(had.map(|one| ((one.protocol.clone(), one.port), format!("the Service {key}"))));
+    }
+    move |port| owner(&all, &("TCP".into(), port.into()))
+}
+
+/// Who has which port, as the view shows it, beside those that `gateways` have.
+pub fn grants(view: &View, gateways: BTreeSet<u16>) -> Grants<'_> {
     let mut all = reserved(view);
     let mut services: Vec<_> = view.services.iter().filter(|(_, service)| is_balanced(service)).collect();
     let made = |service: &Service| service.metadata.creation_timestamp.as_ref().map(|at| at.0);
@@ -131,7 +146,8 @@ pub fn grants(view: &View) -> Grants<'_> {
     // The Ingresses come after those Services that have their ports, and before those that want some.
     let ingresses = ports_of_ingresses(view).and_then(|ports| take(&mut all, &ports, "the cluster's Ingresses").err());
     if !waiting.is_empty() {
-        for (port, by) in ports_of_pods(view) {
+        let gateways = gateways.into_iter().map(|port| (("TCP".into(), port.into()), "a Gateway".into()));
+        for (port, by) in gateways.chain(ports_of_pods(view)) {
             all.entry(port).or_insert(by);
         }
     }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use skiff_api::ingress;
 
 /// A node that is ready at 192.0.2.N, and serves Ingresses.
-fn node(n: u8, rest: Value) -> Value {
+pub(super) fn node(n: u8, rest: Value) -> Value {
     let condition = |kind: &str| json!({"type": kind, "status": "True"});
     let mut node = object(
         "v1",
@@ -30,7 +30,7 @@ fn entry(ip: &str, port: i32) -> Value {
 }
 
 /// A Service made at a second; `at`: where it is reached already.
-fn service(name: &str, second: u8, port: i32, at: &[&str]) -> Value {
+pub(super) fn service(name: &str, second: u8, port: i32, at: &[&str]) -> Value {
     let at: Vec<_> = at.iter().map(|ip| entry(ip, port)).collect();
     object(
         "v1",
@@ -44,7 +44,7 @@ fn service(name: &str, second: u8, port: i32, at: &[&str]) -> Value {
     )
 }
 
-fn own_ingress(rest: Value) -> [Value; 2] {
+pub(super) fn own_ingress(rest: Value) -> [Value; 2] {
     let class =
         object("networking.k8s.io/v1", "IngressClass", "skiff", json!({"spec": {"controller": ingress::CONTROLLER}}));
     let mut own = object("networking.k8s.io/v1", "Ingress", "i", json!({"spec": {"ingressClassName": "skiff"}}));

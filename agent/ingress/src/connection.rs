@@ -1,0 +1,139 @@
+//! One client's connection: its requests are served, or it is joined to a pod as it is.
+//!
+//! What a client may hold up by being slow is bounded: the time for a head, its size, the time for a handshake, and the time without a request.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use rustls::ServerConfig;
+use skiff_routing::{Protocol, Transport};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::time::timeout;
+use tokio_rustls::StartHandshake;
+
+use crate::gate::Guest;
+use crate::headers::Origin;
+use crate::pool::{Busy, TRIES, dial};
+use crate::proxy::Proxy;
+use crate::routes::Entry;
+use crate::table::Backend;
+use crate::visits::Visits;
+use crate::{filters, tls};
+
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The head of a request, in bytes.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+/// Requests at once on one connection of HTTP/2, and how often such a client must show that it is there.
+const STREAMS_MAX: u32 = 128;
+const PING_EVERY: Duration = Duration::from_secs(30);
+/// How a connection of HTTP/2 begins (RFC 9113, section 3.4): no method of HTTP/1 does.
+const HTTP2: &[u8] = b"PRI";
+
+/// What the connections of one port share.
+pub struct Reception {
+    pub proxy: Arc<Proxy>,
+    pub entry: Entry,
+    pub tls: Arc<ServerConfig>,
+    pub head_timeout: Duration,
+}
+
+impl Reception {
+    /// Serves one client until it goes.
+    pub async fn converse(&self, mut guest: Guest, client: IpAddr) -> io::Result<()> {
+        let _ = guest.stream.set_nodelay(true);
+        match self.entry.transport {
+            Transport::Opaque => self.join(guest, client, "", &[]).await,
+            Transport::Plain => {
+                let mut first = [0; HTTP2.len()];
+                let length = timeout(self.head_timeout, guest.stream.peek(&mut first)).await??;
+                self.speak(guest, Origin::new(client, self.entry, None), first[..length] == *HTTP2).await
+            }
+            Transport::Tls => {
+                let (hello, heard) = timeout(HANDSHAKE_TIMEOUT, tls::hello(&mut guest.stream)).await??;
+                let name = tls::name(&hello.client_hello());
+                let protocol = self.proxy.table.borrow().routes.site(self.entry, &name).and_then(|site| site.protocol);
+                if protocol == Some(Protocol::Tls) {
+                    return self.join(guest, client, &name, &heard).await;
+                }
+                drop(heard);
+                let handshake = StartHandshake::from_parts(hello, guest).into_stream(self.tls.clone());
+                let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
+                let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+                self.speak(stream, Origin::new(client, self.entry, Some(name)), is_http2).await
+            }
+        }
+    }
+
+    fn backend(&self, host: &str) -> Option<(String, Arc<Backend>)> {
+        let table = self.proxy.table.borrow();
+        let action = &table.routes.site(self.entry, host)?.first(host)?.action;
+        Some((action.source.clone(), table.backend(filters::draw(&action.shares)?.target.as_ref()?)?.clone()))
+    }
+
+    /// Passes all bytes on, beginning with those that were `heard` already.
+    async fn join(&self, mut guest: Guest, client: IpAddr, host: &str, heard: &[u8]) -> io::Result<()> {
+        let (route, backend) = self.backend(host).ok_or_else(|| io::Error::other("no route has a backend for it"))?;
+        let mut tried = Vec::new();
+        while tried.len() < TRIES
+            && let Some(pod) = self.proxy.pool.next(&backend.endpoints, &tried)
+        {
+            tried.push(pod.at);
+            let _busy = Busy::new(pod.clone());
+            let Ok(mut stream) = dial(pod.at).await.map(TokioIo::into_inner) else { continue };
+            tracing::debug!(target: "access", %client, port = self.entry.port, host, route, pod = %pod.at);
+            stream.write_all(heard).await?;
+            return tokio::io::copy_bidirectional(&mut guest, &mut stream).await.map(drop);
+        }
+        Err(io::Error::other(format!("no pod of {route} takes it")))
+    }
+
+    async fn speak<S>(&self, stream: S, origin: Origin, is_http2: bool) -> io::Result<()>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let (visits, mut draining) = (Visits::new(), self.proxy.draining.subscribe());
+        let (visited, shared) = (visits.clone(), Arc::new((self.proxy.clone(), origin)));
+        let service = service_fn(move |request| {
+            let (visit, shared) = (is_http2.then(|| visited.begin()), shared.clone());
+            // Boxed once, or it is copied at each step of its way to a task.
+            Box::pin(async move {
+                let (proxy, origin) = &*shared;
+                Ok::<_, Infallible>(proxy.serve(origin, request).await.map(|answer| answer.during(visit)))
+            })
+        });
+        let drain = async { drop(draining.wait_for(|is| *is).await) };
+        if !is_http2 {
+            let mut builder = http1::Builder::new();
+            builder.timer(TokioTimer::new()).header_read_timeout(self.head_timeout).max_buf_size(HEAD_BYTES_MAX);
+            let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
+            tokio::select! {
+                biased;
+                ended = &mut connection => return ended.map_err(io::Error::other),
+                () = drain => connection.as_mut().graceful_shutdown(),
+            }
+            return connection.await.map_err(io::Error::other);
+        }
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder.timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX).keep_alive_interval(PING_EVERY);
+        builder.max_header_list_size(HEAD_BYTES_MAX as u32).adaptive_window(true);
+        let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+        tokio::select! {
+            ended = &mut connection => return ended.map_err(io::Error::other),
+            () = visits.idle(self.head_timeout) => {}
+            () = drain => {}
+        }
+        connection.as_mut().graceful_shutdown();
+        // Who does not go is cut off after the same time again.
+        tokio::select! {
+            ended = &mut connection => ended.map_err(io::Error::other),
+            () = visits.idle(2 * self.head_timeout) => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! What Gateways and their routes come to, and the challenges of ACME. Nodes are told the outcome and never the objects: of a Secret that is not granted they do not even hear.
+
+use skiff_proto::fleet::Object;
+use skiff_proto::news::Encoded;
+use skiff_reconcile::{acme, gateway};
+use skiff_routing::{Part, RESOURCE};
+use skiff_view::{Change, Key, Purpose, View};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// What nodes were told.
+#[derive(Default)]
+pub struct Routing(BTreeMap<Key, Part>);
+
+impl Routing {
+    pub fn concerns(&self, view: &View, change: &Change) -> bool {
+        match change.resource.plural.as_str() {
+            "secrets" if change.key == acme::challenges() => true,
+            // The objects of a kind that is served no more go without a word.
+            "customresourcedefinitions" => !self.0.is_empty(),
+            _ => gateway::concerns(view, change),
+        }
+    }
+
+    /// The parts that came, changed or went.
+    pub fn look(&mut self, view: &View, revision: u64) -> Vec<(Key, Option<Arc<Encoded>>)> {
+        let before = std::mem::replace(&mut self.0, gateway::parts(view));
+        if let Some(Purpose::Challenges(lines)) = view.secrets.get(&acme::challenges()).map(|secret| &secret.purpose) {
+            self.0.insert(acme::challenges(), Part::Challenges(lines.lines().map(str::to_owned).collect()));
+        }
+        let gone = before.keys().filter(|key| !self.0.contains_key(key)).map(|key| (key.clone(), None));
+        let new = self.0.iter().filter(|(key, part)| before.get(key) != Some(part)).map(|(key, part)| {
+            let (Key { namespace, name }, json) = (key.clone(), serde_json::to_vec(part).unwrap_or_default().into());
+            let object = Object { resource: RESOURCE.into(), namespace, name, uid: String::new(), revision, json };
+            (key.clone(), Some(Arc::new(object.into())))
+        });
+        gone.chain(new).collect()
+    }
+
+    /// Those of listeners: namespace and name.
+    pub fn secrets(&self) -> impl Iterator<Item = (&str, &str)> {
+        let listeners = self.0.values().flat_map(|part| if let Part::Listeners(all) = part { &all[..] } else { &[] });
+        listeners.flat_map(|listener| &listener.secrets).filter_map(|secret| secret.split_once('/'))
+    }
+}

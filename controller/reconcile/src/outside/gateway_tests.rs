@@ -1,0 +1,268 @@
+//! Tables of what is said of Gateways and routes, of what nodes are told, and of who may have a certificate.
+
+use super::gateway::{CONTROLLER, GROUP, parts};
+use super::tests::{node, own_ingress, service};
+use super::{Balancers, Gateways, acme};
+use crate::Action;
+use crate::testing::{World, merge, object};
+use serde_json::{Value, json};
+use skiff_api::meta::{list_at, name, namespace, str_at};
+use skiff_routing::Part;
+use skiff_view::{Key, Resource};
+
+fn store(world: &mut World, plural: &str, object: &Value) {
+    let key = Key::new(namespace(object), name(object));
+    world.view.apply(&Resource::new(GROUP, "v1", plural), &key, Some(object.to_string().as_bytes())).unwrap();
+}
+
+fn put(world: &mut World, plural: &str, key: &str, second: u8, spec: Value) {
+    let ((namespace, name), made) = (key.split_once('/').unwrap(), format!("1970-01-01T00:00:{second:02}Z"));
+    let metadata = json!({"namespace": namespace, "name": name, "uid": key, "creationTimestamp": made,
+        "annotations": {acme::ANNOTATION: "true"}});
+    store(world, plural, &json!({"metadata": metadata, "spec": spec}));
+}
+
+fn gateway(world: &mut World, key: &str, second: u8, listeners: &[Value]) {
+    put(world, "gateways", key, second, json!({"gatewayClassName": "c", "listeners": listeners}));
+}
+
+fn listener(more: Value) -> Value {
+    let mut listener = json!({"name": "l", "port": 80, "protocol": "HTTP"});
+    merge(&mut listener, more);
+    listener
+}
+
+fn https(secret: Value) -> Value {
+    json!({"port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [secret]}})
+}
+
+fn world() -> World {
+    let message = "Gateways are served on 80, 443; no usable certificate is in d/unfit";
+    let conditions =
+        json!([{"type": "Ready", "status": "True"}, {"type": "IngressReady", "status": "True", "message": message}]);
+    let pem = skiff_api::base64::encode(b"CERTIFICATE----- KEY-----");
+    let secret = |name| object("v1", "Secret", name, json!({"data": {"tls.crt": pem, "tls.key": pem}}));
+    let web = |name| object("v1", "Service", name, json!({"spec": {"ports": [{"port": 80}]}}));
+    let mut world = World::of([
+        node(1, json!({"status": {"conditions": conditions}})),
+        node(2, json!({})),
+        secret("tls"),
+        secret("unfit"),
+        secret("e/tls"),
+        object("v1", "Secret", "password", json!({})),
+        web("web"),
+        web("e/web"),
+        service("out", 0, 5432, &["192.0.2.1", "192.0.2.2"]),
+        object("v1", "Namespace", "e", json!({"metadata": {"labels": {"team": "e"}}})),
+    ]);
+    put(&mut world, "gatewayclasses", "/c", 0, json!({"controllerName": CONTROLLER}));
+    world
+}
+
+/// Carries the plan out, which must leave nothing to do; the statuses that were written, by name.
+fn statuses(world: &mut World) -> Value {
+    let mut all = json!({});
+    for action in world.plan(&Gateways, "gateways").actions {
+        if let Action::Update { resource, object, .. } = action {
+            all[name(&object)] = object["status"].clone();
+            store(world, &resource.plural, &object);
+        }
+    }
+    assert!(world.plan(&Gateways, "gateways").actions.iter().all(|action| matches!(action, Action::Standing(_))));
+    all
+}
+
+/// The reasons of what is not well.
+fn faults(status: &Value) -> String {
+    let all = status["conditions"].as_array().unwrap().iter();
+    let odd = all.filter(|one| one["reason"] != one["type"] && one["type"] != "Conflicted");
+    odd.map(|one| str_at(one, &["reason"])).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_listener_is_programmed_when_a_node_serves_it() {
+    let check = |more: Value, expect: &str| {
+        let mut world = world();
+        gateway(&mut world, "d/g", 0, &[listener(more.clone())]);
+        let status = statuses(&mut world)["g"].take();
+        assert_eq!(faults(&status["listeners"][0]), expect, "{more}");
+        let is_served = matches!(expect, "" | "InvalidRouteKinds");
+        assert_eq!((list_at(&status, &["addresses"]).len(), faults(&status).is_empty()), (is_served.into(), is_served));
+        let told = format!("{:?}", parts(&world.view));
+        assert!(!told.contains("e/tls") && !told.contains("password"), "{told}");
+        assert!(!expect.starts_with("Port") || !told.contains("port"), "{told}");
+    };
+    check(json!({}), "");
+    check(json!({"port": 81}), "Pending");
+    for port in [22, 53, 2380, 5432, 10250, 30000] {
+        check(json!({"port": port}), "PortUnavailable Invalid");
+    }
+    check(json!({"port": 65558}), "UnsupportedValue Invalid");
+    check(json!({"protocol": "UDP"}), "UnsupportedProtocol Invalid");
+    check(json!({"protocol": "TLS", "tls": {"mode": "Terminate"}}), "UnsupportedValue Invalid");
+    check(json!({"allowedRoutes": {"kinds": [{"kind": "TCPRoute"}]}}), "InvalidRouteKinds");
+    check(https(json!({"name": "tls"})), "");
+    for name in ["gone", "password", "unfit"] {
+        check(https(json!({"name": name})), "Invalid InvalidCertificateRef");
+    }
+    for name in ["gone", "tls"] {
+        check(https(json!({"name": name, "namespace": "e"})), "Invalid RefNotPermitted");
+    }
+}
+
+#[test]
+fn what_a_gateway_cannot_have_is_refused() {
+    for (field, expect) in [("addresses", "UnsupportedAddress Invalid"), ("tls", "Invalid Invalid")] {
+        let mut world = world();
+        put(
+            &mut world,
+            "gateways",
+            "d/g",
+            0,
+            json!({"gatewayClassName": "c", "listeners": [listener(json!({}))], field: [{}]}),
+        );
+        put(&mut world, "gateways", "d/anothers", 0, json!({"gatewayClassName": "other"}));
+        let all = statuses(&mut world);
+        assert_eq!((&*faults(&all["g"]), all.get("anothers")), (expect, None));
+    }
+}
+
+#[test]
+fn the_older_gateway_keeps_its_hosts_and_its_port() {
+    let check = |key: &str, more: Value, expect: &str| {
+        let mut world = world();
+        gateway(&mut world, "e/old", 1, &[listener(json!({"hostname": "*.x"}))]);
+        gateway(&mut world, key, 2, &[listener(more.clone())]);
+        let all = statuses(&mut world);
+        assert_eq!([faults(&all["old"]), faults(&all["new"]["listeners"][0])], ["", expect], "{key} {more}");
+    };
+    check("e/new", json!({"hostname": "*.x"}), "HostnameConflict Invalid");
+    check("e/new", json!({"hostname": "a.x"}), "");
+    check("d/new", json!({"hostname": "a.x"}), "HostnameConflict Invalid");
+    check("d/new", json!({}), "");
+    check("d/new", json!({"protocol": "TCP"}), "ProtocolConflict Invalid");
+    let mut world = world();
+    gateway(
+        &mut world,
+        "d/g",
+        0,
+        &[json!({}), json!({"name": "twin"}), json!({"name": "own", "hostname": "x"})].map(listener),
+    );
+    assert_eq!(statuses(&mut world)["g"]["conditions"][0]["message"], "not served: l, twin");
+    world.put(service("late", 0, 80, &[]));
+    assert!(
+        world.lines(&world.plan(&Balancers, "ports")).concat().contains("80/TCP of the nodes is taken by a Gateway")
+    );
+}
+
+/// What is said of a route of the namespace `e` at a Gateway of `d`, and what nodes are told of it.
+fn route(mut world: World, more: Value, mut spec: Value) -> (String, Option<skiff_routing::Route>) {
+    let mut open = json!({"allowedRoutes": {"namespaces": {"from": "All"}}});
+    merge(&mut open, more);
+    gateway(&mut world, "d/g", 0, &[listener(open)]);
+    spec["parentRefs"] = json!([{"name": "anothers"}, {"name": "g", "namespace": "d", "sectionName": "l"}]);
+    put(&mut world, "httproutes", "e/r", 0, spec);
+    let all = statuses(&mut world);
+    let told = parts(&world.view)
+        .into_values()
+        .find_map(|part| if let Part::Route(route) = part { Some(route) } else { None });
+    assert_eq!(all["g"]["listeners"][0]["attachedRoutes"], u8::from(told.is_some()));
+    put(&mut world, "gateways", "d/g", 0, json!({}));
+    assert_eq!(statuses(&mut world)["r"], json!({"parents": []}), "what is no longer so is taken back");
+    (faults(&all["r"]["parents"][0]), told)
+}
+
+#[test]
+fn a_route_attaches_where_it_is_allowed_with_the_hosts_in_common() {
+    let check = |more: Value, hosts: &[&str], expect: &str| {
+        let (faults, told) = route(world(), more.clone(), json!({"hostnames": hosts}));
+        assert_eq!(
+            faults + &told.map(|told| told.attachments[0].hosts.join(" ")).unwrap_or_default(),
+            expect,
+            "{more}"
+        );
+    };
+    let from = |from: &str, team: &str| json!({"allowedRoutes": {"namespaces": {"from": from, "selector": {"matchLabels": {"team": team}}}}});
+    check(json!({"allowedRoutes": null}), &[], "NotAllowedByListeners");
+    check(from("Same", "e"), &[], "NotAllowedByListeners");
+    check(from("Selector", "f"), &[], "NotAllowedByListeners");
+    check(from("Selector", "e"), &["x"], "x");
+    check(json!({"protocol": "TCP"}), &[], "NotAllowedByListeners");
+    check(json!({"name": "other"}), &[], "NoMatchingParent");
+    check(json!({"port": 22}), &[], "NoMatchingParent");
+    check(json!({"hostname": "*.x"}), &[], "*.x");
+    check(json!({"hostname": "*.x"}), &["x", "a.b.x", "*.c.x", "ax"], "*.c.x a.b.x");
+    check(json!({"hostname": "a.x"}), &["*.x"], "a.x");
+    check(json!({"hostname": "a.x"}), &["b.x"], "NoMatchingListenerHostname");
+}
+
+#[test]
+fn a_rule_is_done_or_refused() {
+    let check = |more: Value, expect: &str| {
+        let mut rule = json!({"backendRefs": [{"name": "web", "port": 80}]});
+        merge(&mut rule, more);
+        let (faults, told) = route(world(), json!({}), json!({"rules": [rule]}));
+        assert_eq!((&*faults, format!("{told:?}").contains("Target")), (expect, expect.is_empty()), "{rule}");
+        assert_eq!(told.is_none(), expect == "UnsupportedValue");
+        told.and_then(|told| told.rules[0].action.terms.whole_timeout).map(|time| time.as_millis())
+    };
+    assert_eq!(check(json!({"timeouts": {"request": "0s", "backendRequest": "1m5ms"}}), ""), Some(60_005));
+    check(json!({"backendRefs": [{"name": "web", "port": 81}]}), "BackendNotFound");
+    check(json!({"backendRefs": [{"name": "web", "port": 80, "kind": "Bucket"}]}), "InvalidKind");
+    check(json!({"filters": [{"type": "ExtensionRef"}]}), "InvalidKind");
+    check(json!({"filters": [{"type": "RequestMirror"}]}), "UnsupportedValue");
+    check(json!({"retry": {}}), "UnsupportedValue");
+    check(json!({"matches": [{"headers": [{"type": "RegularExpression"}]}]}), "UnsupportedValue");
+    for (name, value) in [("Content-Length", "0"), ("a", "b\r\nc: d")] {
+        let set = json!({"set": [{"name": name, "value": value}]});
+        check(
+            json!({"filters": [{"type": "RequestHeaderModifier", "requestHeaderModifier": set}]}),
+            "UnsupportedValue",
+        );
+    }
+}
+
+#[test]
+fn another_namespaces_service_needs_its_grant() {
+    let check = |key: &str, [kind, namespace]: [&str; 2], to: Value, expect: bool| {
+        let (mut world, from) = (world(), json!({"group": GROUP, "kind": kind, "namespace": namespace}));
+        put(&mut world, "referencegrants", key, 0, json!({"from": [from], "to": [to]}));
+        let (faults, told) = route(
+            world,
+            json!({}),
+            json!({"rules": [{"backendRefs": [{"name": "web", "namespace": "d", "port": 80}]}]}),
+        );
+        let is_reached = told.unwrap().rules[0].action.shares[0].target.is_some();
+        assert_eq!((faults != "RefNotPermitted", is_reached), (expect, expect), "{key} {from} {to}");
+    };
+    check("d/a", ["HTTPRoute", "e"], json!({"kind": "Service"}), true);
+    check("d/a", ["HTTPRoute", "e"], json!({"kind": "Service", "name": "web"}), true);
+    check("d/a", ["HTTPRoute", "e"], json!({"kind": "Service", "name": "other"}), false);
+    check("d/a", ["HTTPRoute", "e"], json!({"kind": "Secret"}), false);
+    check("d/a", ["HTTPRoute", "f"], json!({"kind": "Service"}), false);
+    check("d/a", ["TCPRoute", "e"], json!({"kind": "Service"}), false);
+    check("e/a", ["HTTPRoute", "e"], json!({"kind": "Service"}), false);
+}
+
+#[test]
+fn a_certificate_is_for_who_named_its_host_first() {
+    let check = |host: &str, secret_in: &str, expect: &str| {
+        let mut world = world();
+        for object in own_ingress(json!({"spec": {"rules": [{"host": "a.x"}, {"host": "*.y"}]}})) {
+            world.put(object);
+        }
+        let mut more = https(json!({"name": "new", "namespace": secret_in}));
+        more["hostname"] = host.into();
+        gateway(&mut world, "e/g", 1, &[listener(more)]);
+        let (key, wish) = acme::wishes(&world.view).pop_first().unwrap();
+        let found = wish.refused.unwrap_or(key.to_string());
+        assert!(found.contains(expect), "{host}: {found}");
+        let is_told = format!("{:?}", world.plan(&Gateways, "gateways")).contains("HostTaken");
+        assert_eq!(is_told, expect == "namespace d", "{host}");
+    };
+    check("b.x", "e", "e/new");
+    check("a.x", "e", "namespace d");
+    check("a.y", "e", "namespace d");
+    check("*.z", "e", "wildcard");
+    check("b.x", "d", "same namespace");
+}

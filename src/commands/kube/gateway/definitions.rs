@@ -1,0 +1,218 @@
+//! Small definitions of the Gateway API's kinds, with the fields, bounds and defaults of its reference. What is not served is kept unread, so that a status can refuse it.
+
+use serde_json::{Map, Value, json};
+use skiff_reconcile::gateway::GROUP;
+
+const LABEL: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
+
+/// A `!` behind a field's name: it is required.
+fn object(fields: &[(&str, Value)]) -> Value {
+    let required: Vec<_> = fields.iter().filter_map(|(name, _)| name.strip_suffix('!')).collect();
+    let fields: Map<_, _> = fields.iter().map(|(name, is)| (name.trim_end_matches('!').into(), is.clone())).collect();
+    json!({"type": "object", "properties": fields, "required": required})
+}
+
+fn with(mut schema: Value, word: &str, value: impl Into<Value>) -> Value {
+    schema[word] = value.into();
+    schema
+}
+
+fn or(schema: Value, default: impl Into<Value>) -> Value {
+    with(schema, "default", default)
+}
+
+fn list(most: usize, items: Value) -> Value {
+    json!({"type": "array", "maxItems": most, "items": items})
+}
+
+fn by_name(most: usize, items: Value) -> Value {
+    with(with(list(most, items), "x-kubernetes-list-type", "map"), "x-kubernetes-list-map-keys", ["name"])
+}
+
+fn text(most: usize) -> Value {
+    json!({"type": "string", "maxLength": most})
+}
+
+fn name() -> Value {
+    text(253)
+}
+
+fn one_of(words: &str) -> Value {
+    json!({"type": "string", "enum": words.split(' ').collect::<Vec<_>>()})
+}
+
+fn host(may_be_wild: bool) -> Value {
+    with(name(), "pattern", format!(r"^{}{LABEL}(\.{LABEL})*$", if may_be_wild { r"(\*\.)?" } else { "" }))
+}
+
+fn port() -> Value {
+    json!({"type": "integer", "minimum": 1, "maximum": 65535})
+}
+
+fn any() -> Value {
+    json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})
+}
+
+fn reference(group: &str, kind: &str, more: &[(&str, Value)]) -> Value {
+    let own = [("group", or(name(), group)), ("kind", or(name(), kind)), ("namespace", text(63)), ("name!", name())];
+    object(&[&own, more].concat())
+}
+
+fn gateway() -> Value {
+    let certificates = list(64, reference("", "Secret", &[]));
+    let tls = object(&[
+        ("mode", or(one_of("Terminate Passthrough"), "Terminate")),
+        ("certificateRefs", certificates),
+        ("options", any()),
+    ]);
+    let demand = object(&[
+        ("key!", text(317)),
+        ("operator!", one_of("In NotIn Exists DoesNotExist")),
+        ("values", list(256, name())),
+    ]);
+    let labels = json!({"type": "object", "additionalProperties": name()});
+    let selector = object(&[("matchLabels", labels), ("matchExpressions", list(64, demand))]);
+    let namespaces = object(&[("from", or(one_of("All Selector Same"), "Same")), ("selector", selector)]);
+    let kinds = list(8, object(&[("group", or(name(), GROUP)), ("kind!", name())]));
+    let allowed = object(&[("namespaces", or(namespaces, json!({"from": "Same"}))), ("kinds", kinds)]);
+    let listener = object(&[
+        ("name!", host(false)),
+        ("hostname", host(true)),
+        ("port!", port()),
+        ("protocol!", name()),
+        ("tls", tls),
+        ("allowedRoutes", or(allowed, json!({"namespaces": {"from": "Same"}}))),
+    ]);
+    object(&[
+        ("gatewayClassName!", name()),
+        ("listeners!", with(by_name(64, listener), "minItems", 1)),
+        ("addresses", list(16, any())),
+        ("infrastructure", any()),
+        ("allowedListeners", any()),
+        ("tls", any()),
+    ])
+}
+
+fn filters(is_http: bool) -> Value {
+    let pairs = by_name(16, object(&[("name!", text(256)), ("value!", text(4096))]));
+    let edits = object(&[("set", pairs.clone()), ("add", pairs), ("remove", list(16, text(256)))]);
+    let mut fields =
+        vec![("type!", name()), ("requestHeaderModifier", edits.clone()), ("responseHeaderModifier", edits)];
+    fields.extend(["requestMirror", "extensionRef"].map(|field| (field, any())));
+    if is_http {
+        let how = one_of("ReplaceFullPath ReplacePrefixMatch");
+        let path = object(&[("type!", how), ("replaceFullPath", text(1024)), ("replacePrefixMatch", text(1024))]);
+        let status = json!({"type": "integer", "enum": [301, 302, 303, 307, 308], "default": 302});
+        let to = [
+            ("hostname", host(false)),
+            ("path", path),
+            ("scheme", one_of("http https")),
+            ("port", port()),
+            ("statusCode", status),
+        ];
+        fields.extend([("requestRedirect", object(&to)), ("urlRewrite", object(&to[..2])), ("cors", any())]);
+    }
+    list(16, object(&fields))
+}
+
+fn exact() -> (&'static str, Value) {
+    ("type", or(one_of("Exact RegularExpression"), "Exact"))
+}
+
+fn values() -> Value {
+    by_name(16, object(&[exact(), ("name!", text(256)), ("value!", text(4096))]))
+}
+
+fn rules(filters: Option<Value>, more: &[(&str, Value)]) -> Value {
+    let filters = filters.map(|filters| ("filters", filters));
+    let share =
+        [("port", port()), ("weight", json!({"type": "integer", "minimum": 0, "maximum": 1_000_000, "default": 1}))];
+    let backends = list(16, reference("", "Service", &[&share, filters.as_slice()].concat()));
+    list(16, object(&[&[("name", name()), ("backendRefs", backends)], filters.as_slice(), more].concat()))
+}
+
+fn http_rules() -> Value {
+    let root = json!({"type": "PathPrefix", "value": "/"});
+    let path = object(&[
+        ("type", or(one_of("Exact PathPrefix RegularExpression"), "PathPrefix")),
+        ("value", or(text(1024), "/")),
+    ]);
+    let method = one_of("GET HEAD POST PUT DELETE CONNECT OPTIONS TRACE PATCH");
+    let when = object(&[
+        ("path", or(path, root.clone())),
+        ("method", method),
+        ("headers", values()),
+        ("queryParams", values()),
+    ]);
+    let time = with(name(), "pattern", "^([0-9]{1,5}(h|m|s|ms)){1,4}$");
+    let more = [
+        ("matches", or(list(64, when), json!([{"path": root}]))),
+        ("timeouts", object(&[("request", time.clone()), ("backendRequest", time)])),
+        ("retry", any()),
+        ("sessionPersistence", any()),
+    ];
+    or(rules(Some(filters(true)), &more), json!([{"matches": [{"path": root}]}]))
+}
+
+fn grpc_rules() -> Value {
+    let method = object(&[exact(), ("service", text(1024)), ("method", text(1024))]);
+    let matches = list(64, object(&[("method", method), ("headers", values())]));
+    rules(Some(filters(false)), &[("matches", matches), ("sessionPersistence", any())])
+}
+
+fn route(rules: Value, has_hosts: bool) -> Value {
+    let parents = list(32, reference(GROUP, "Gateway", &[("sectionName", name()), ("port", port())]));
+    let fields = [("parentRefs", parents), ("rules", rules), ("hostnames", list(16, host(true)))];
+    object(&fields[..if has_hosts { 3 } else { 2 }])
+}
+
+/// `older`: versions beside `v1` under which manifests name the same.
+fn definition(
+    (kind, plural, short): (&str, &str, &[&str]),
+    older: &[&str],
+    spec: Value,
+    columns: &[(&str, &str)],
+) -> Value {
+    let columns = columns.iter().map(|(name, path)| json!({"name": name, "type": "string", "jsonPath": path}));
+    let columns: Vec<_> =
+        columns.chain([json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"})]).collect();
+    let schema = json!({"openAPIV3Schema": object(&[("spec!", spec), ("status", any())])});
+    let versions = ["v1"].iter().chain(older).map(|version| {
+        json!({"name": version, "served": true, "storage": *version == "v1", "schema": schema,
+            "subresources": {"status": {}}, "additionalPrinterColumns": columns})
+    });
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": format!("{plural}.{GROUP}"), "annotations": {"api-approved.kubernetes.io": "unapproved, Skiff's own short form"}},
+        "spec": {
+            "group": GROUP, "scope": if kind == "GatewayClass" { "Cluster" } else { "Namespaced" },
+            "names": {"kind": kind, "plural": plural, "shortNames": short, "categories": ["gateway-api"]},
+            "versions": versions.collect::<Vec<_>>(),
+        },
+    })
+}
+
+pub fn all() -> [Value; 7] {
+    let fixed = with(
+        name(),
+        "x-kubernetes-validations",
+        json!([{"rule": "self == oldSelf", "message": "it cannot be changed"}]),
+    );
+    let class = object(&[("controllerName!", fixed), ("description", text(64)), ("parametersRef", any())]);
+    let side = |last| with(list(16, object(&[("group!", name()), ("kind!", name()), (last, name())])), "minItems", 1);
+    let grant = object(&[("from!", side("namespace!")), ("to!", side("name"))]);
+    let of_class =
+        [("Controller", ".spec.controllerName"), ("Accepted", r#".status.conditions[?(@.type=="Accepted")].status"#)];
+    let programmed = ("Programmed", r#".status.conditions[?(@.type=="Programmed")].status"#);
+    let of_gateway = [("Class", ".spec.gatewayClassName"), ("Address", ".status.addresses[*].value"), programmed];
+    let (hosts, beta) = ([("Hostnames", ".spec.hostnames")], ["v1beta1"]);
+    [
+        definition(("GatewayClass", "gatewayclasses", &["gc"]), &beta, class, &of_class),
+        definition(("Gateway", "gateways", &["gtw"]), &beta, gateway(), &of_gateway),
+        definition(("HTTPRoute", "httproutes", &[]), &beta, route(http_rules(), true), &hosts),
+        definition(("GRPCRoute", "grpcroutes", &[]), &[], route(grpc_rules(), true), &hosts),
+        definition(("TLSRoute", "tlsroutes", &[]), &["v1alpha2", "v1alpha3"], route(rules(None, &[]), true), &hosts),
+        definition(("TCPRoute", "tcproutes", &[]), &["v1alpha2"], route(rules(None, &[]), false), &[]),
+        definition(("ReferenceGrant", "referencegrants", &["refgrant"]), &beta, grant, &[]),
+    ]
+}

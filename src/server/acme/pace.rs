@@ -1,0 +1,103 @@
+//! When a certificate is ordered. Authorities count orders and failures by account, and the account is that of all tenants.
+
+use jiff::{SignedDuration, Timestamp};
+use skiff_view::Key;
+use std::collections::{BTreeMap, BTreeSet};
+use x509_parser::extensions::GeneralName;
+
+/// Orders of one namespace within an hour.
+const ORDERS_MAX: usize = 20;
+/// After each failure in a row, minutes. Let's Encrypt takes five an hour for a host; an event is kept for one.
+const WAITS_MINUTES: [i64; 4] = [1, 5, 20, 55];
+
+/// What a leader remembers; the next one begins by looking at everything.
+#[derive(Default)]
+pub struct Pace {
+    waiting: BTreeMap<Key, Wait>,
+    orders: Vec<(String, Timestamp)>,
+}
+
+struct Wait {
+    /// All that the last look depended on.
+    situation: String,
+    until: Timestamp,
+    failures: usize,
+}
+
+impl Pace {
+    pub fn waits(&self, key: &Key, situation: &str, now: Timestamp) -> bool {
+        self.waiting.get(key).is_some_and(|wait| wait.situation == situation && now < wait.until)
+    }
+
+    pub fn rest(&mut self, key: &Key, situation: String, until: Timestamp) {
+        self.waiting.insert(key.clone(), Wait { situation, until, failures: 0 });
+    }
+
+    /// Says how long it waits now.
+    pub fn fail(&mut self, key: &Key, situation: String, now: Timestamp) -> SignedDuration {
+        let before = self.waiting.get(key).filter(|wait| wait.situation == situation).map_or(0, |wait| wait.failures);
+        let wait = SignedDuration::from_mins(WAITS_MINUTES[before.min(WAITS_MINUTES.len() - 1)]);
+        self.waiting.insert(key.clone(), Wait { situation, until: now + wait, failures: before + 1 });
+        wait
+    }
+
+    /// Counts an order, if the namespace has one left.
+    pub fn spend(&mut self, namespace: &str, now: Timestamp) -> bool {
+        let may = self.orders.iter().filter(|(of, _)| of == namespace).count() < ORDERS_MAX;
+        self.orders.extend(may.then(|| (namespace.to_owned(), now)));
+        may
+    }
+
+    /// Forgets what counts no more.
+    pub fn keep(&mut self, is_wished: impl Fn(&Key) -> bool, now: Timestamp) {
+        self.waiting.retain(|key, _| is_wished(key));
+        self.orders.retain(|(_, at)| now.duration_since(*at).as_hours() < 1);
+    }
+}
+
+/// When two thirds of a certificate's life are over. None where it is none for all these hosts.
+pub fn renewal(pem: &[u8], hosts: &BTreeSet<String>) -> Option<Timestamp> {
+    let (_, first) = x509_parser::pem::parse_x509_pem(pem).ok()?;
+    let certificate = first.parse_x509().ok()?;
+    let names = &certificate.subject_alternative_name().ok()??.value.general_names;
+    let is_named = |host: &String| names.iter().any(|name| matches!(name, GeneralName::DNSName(name) if name == host));
+    let (from, to) = (certificate.validity().not_before.timestamp(), certificate.validity().not_after.timestamp());
+    Timestamp::from_second(from + (to - from) / 3 * 2).ok().filter(|_| hosts.iter().all(is_named))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(minute: i64) -> Timestamp {
+        Timestamp::from_second(60 * minute).unwrap()
+    }
+
+    #[test]
+    fn failures_wait_longer_until_something_is_mended() {
+        let (mut pace, key) = (Pace::default(), Key::new("d", "s"));
+        assert_eq!([0; 5].map(|_| pace.fail(&key, "a".into(), at(0)).as_mins()), [1, 5, 20, 55, 55]);
+        let waits = [("a", 54), ("a", 55), ("b", 0)].map(|(situation, minute)| pace.waits(&key, situation, at(minute)));
+        assert_eq!(waits, [true, false, false]);
+    }
+
+    #[test]
+    fn a_namespace_does_not_use_up_the_account() {
+        let mut pace = Pace::default();
+        assert_eq!((0..99).filter(|_| pace.spend("d", at(0))).count(), ORDERS_MAX);
+        for (namespace, minute, expect) in [("e", 0, true), ("d", 59, false), ("d", 60, true)] {
+            pace.keep(|_| false, at(minute));
+            assert_eq!(pace.spend(namespace, at(minute)), expect, "{namespace} {minute}");
+        }
+    }
+
+    #[test]
+    fn a_certificate_is_renewed_after_two_thirds_or_for_another_host() {
+        let mut params = rcgen::CertificateParams::new(["a".into(), "b".into()]).unwrap();
+        (params.not_before, params.not_after) = (rcgen::date_time_ymd(1970, 1, 2), rcgen::date_time_ymd(1970, 1, 5));
+        let pem = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem();
+        assert_eq!(renewal(pem.as_bytes(), &["b".into()].into()), Some(at(3 * 24 * 60)));
+        assert_eq!(renewal(pem.as_bytes(), &["b".into(), "c".into()].into()), None);
+        assert_eq!(renewal(b"none", &BTreeSet::new()), None);
+    }
+}

@@ -1,0 +1,47 @@
+//! The Secrets that ACME keeps. They bear its annotation, and no other is written over: naming a Secret in an Ingress must not be a way to destroy it.
+
+use anyhow::{Context as _, ensure};
+use serde_json::{Value, json};
+use skiff_api::{Kind, base64, kinds, meta};
+use skiff_apiserver::{Client, DeleteOptions};
+use skiff_reconcile::acme::ANNOTATION;
+use skiff_view::Key;
+use std::sync::Arc;
+
+pub fn kind(plural: &str) -> anyhow::Result<Arc<Kind>> {
+    kinds::by_resource("", "v1", plural).with_context(|| format!("there are no {plural}"))
+}
+
+pub async fn read(client: &Client, key: &Key) -> anyhow::Result<Option<Value>> {
+    let found = client.find(&*kind("secrets")?, &key.namespace, &key.name).await?;
+    let is_own = found.as_ref().is_none_or(|secret| meta::annotation(secret, ANNOTATION) == Some("true"));
+    ensure!(is_own, "the Secret {key} was made by somebody else; delete it, or annotate it with {ANNOTATION}=true");
+    Ok(found)
+}
+
+pub fn entry(secret: &Value, name: &str) -> Option<Vec<u8>> {
+    base64::decode(secret["data"][name].as_str()?)
+}
+
+/// Sets these entries, and gives the revision in which they stand.
+pub async fn write(client: &Client, key: &Key, type_: &str, entries: &[(&str, &str)]) -> anyhow::Result<u64> {
+    let (kind, found) = (kind("secrets")?, read(client, key).await?);
+    let (is_new, metadata) = (found.is_none(), json!({"name": key.name, "annotations": {ANNOTATION: "true"}}));
+    let mut secret =
+        found.unwrap_or(json!({"apiVersion": "v1", "kind": "Secret", "type": type_, "metadata": metadata}));
+    for (name, text) in entries {
+        secret["data"][*name] = base64::encode(text.as_bytes()).into();
+    }
+    let written = match is_new {
+        true => client.create(&kind, &key.namespace, secret).await,
+        false => client.update(&kind, &key.namespace, secret).await,
+    };
+    Ok(meta::resource_version(&written.with_context(|| format!("writing the Secret {key}"))?).parse()?)
+}
+
+/// For one that does no harm if it stays.
+pub async fn remove(client: &Client, key: &Key) {
+    if let Ok(kind) = kind("secrets") {
+        let _ = client.delete(&kind, &key.namespace, &key.name, &DeleteOptions::default()).await;
+    }
+}

@@ -1,0 +1,79 @@
+//! Certificates from pebble, an authority for tests that runs on the server's machine and really comes to the nodes.
+
+use super::{Outside, apply};
+use crate::kubectl::{Kubectl, Running};
+use crate::local::wait_until;
+use anyhow::ensure;
+use serde_json::{Value, json};
+use skiff_netlink::netns;
+use std::process::{Command, Stdio};
+
+const ASKS: &str = "ingress.skiff.dev/acme";
+const DIRECTORY: &str = "https://127.0.0.1:14000/dir";
+
+/// The authority and its DNS, and the file by which it is trusted. `b.example` is the second node, `astray.example` is none, all others are the first.
+fn pebble(kubectl: &Kubectl<'_>, outside: &Outside) -> anyhow::Result<([Running; 2], String)> {
+    let start = |program: &str, words: &str| {
+        let mut command = Command::new(program);
+        command.args(words.split(' ')).stdout(Stdio::null()).stderr(Stdio::null());
+        command.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0"), ("PEBBLE_AUTHZREUSE", "100")]);
+        anyhow::Ok(Running(netns::inside_file(&outside.network, || command.spawn())??))
+    };
+    let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+    let trusted = kubectl.local.file("pebble.crt", own.cert.pem())?;
+    let config = json!({"pebble": {
+        "listenAddress": "127.0.0.1:14000", "managementListenAddress": "127.0.0.1:15000", "httpPort": 80, "tlsPort": 443,
+        "certificate": trusted, "privateKey": kubectl.local.file("pebble.key", own.signing_key.serialize_pem())?,
+    }});
+    let config = kubectl.local.file("pebble.json", config.to_string())?;
+    let dns = "-dns01=127.0.0.1:8053 -management=127.0.0.1:8055 -http01= -https01= -tlsalpn01= -defaultIPv6=";
+    let running = [
+        start("pebble-challtestsrv", &format!("{dns} -defaultIPv4={}", outside.nodes[0]))?,
+        start("pebble", &format!("-dnsserver=127.0.0.1:8053 -config={config}"))?,
+    ];
+    for (host, address) in [("b.example", outside.nodes[1]), ("astray.example", outside.address)] {
+        let record = json!({"host": host, "addresses": [address]}).to_string();
+        wait_until("the authority has DNS", || {
+            Ok(outside.curl(&["-i", "-d", &record, "http://127.0.0.1:8055/add-a"])?.contains("200 OK"))
+        })?;
+    }
+    wait_until("the authority answers", || Ok(outside.curl(&["-k", DIRECTORY])?.contains("newOrder")))?;
+    Ok((running, trusted))
+}
+
+fn ingress(name: &str, hosts: &[&str]) -> Value {
+    let rules: Vec<_> = hosts.iter().map(|host| json!({"host": host})).collect();
+    json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": name, "annotations": {ASKS: "true"}},
+        "spec": {"rules": rules, "tls": [{"secretName": name}], "defaultBackend": {"service": {"name": "web", "port": {"number": 80}}}}})
+}
+
+/// Beside the Gateway `main`, whose Secret `tls` was made by hand.
+pub fn certificates(kubectl: &Kubectl<'_>, outside: &Outside) -> anyhow::Result<()> {
+    let ((_running, trusted), system) = (pebble(kubectl, outside)?, Kubectl::newest(kubectl.local, "kube-system")?);
+    apply(kubectl, &ingress("two", &["a.example", "b.example"]))?;
+    kubectl.run(&format!("annotate gateway main {ASKS}=true"))?;
+    kubectl.will_say("get events", &["no authority is named", "gateways/tls was made by somebody else"])?;
+    let named = format!(
+        "--from-literal=directory={DIRECTORY} --from-literal=agree-to-terms=true --from-literal=email=a@example.com"
+    );
+    system.run(&format!("create configmap skiff-acme {named} --from-file=ca.crt={trusted}"))?;
+    let root = kubectl.local.file("root.crt", outside.curl(&["-k", "https://127.0.0.1:15000/roots/0"])?)?;
+    let is_served = |host: &str| outside.will_hear(&format!("https://{host}/"), &["--cacert", &root], "\"pod\"");
+    is_served("a.example")?;
+    is_served("b.example")?;
+    let account = system.run("get secret skiff-acme-accounts -o yaml")?;
+    // One whose time is over is renewed.
+    let (mut old, key) = (rcgen::CertificateParams::new(["web.example".to_owned()])?, rcgen::KeyPair::generate()?);
+    old.not_after = rcgen::date_time_ymd(2020, 1, 1);
+    let old = json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls", "metadata": {"name": "tls", "annotations": {ASKS: "true"}},
+        "stringData": {"tls.crt": old.self_signed(&key)?.pem(), "tls.key": key.serialize_pem()}});
+    apply(kubectl, &old)?;
+    is_served("web.example")?;
+    // A host more, beside those that are proven already.
+    apply(kubectl, &ingress("two", &["a.example", "b.example", "c.example"]))?;
+    is_served("c.example")?;
+    apply(kubectl, &ingress("astray", &["astray.example"]))?;
+    kubectl.will_say("get events", &["CertificateIssued", "was not convinced", "connection refused"])?;
+    ensure!(system.run("get secret skiff-acme-accounts -o yaml")? == account, "another account was made");
+    system.run("delete configmap/skiff-acme secret/skiff-acme-accounts").map(drop)
+}
