@@ -99,6 +99,7 @@ tables! {
     tls_routes: Document = ("gateway.networking.k8s.io", "tlsroutes"),
     tcp_routes: Document = ("gateway.networking.k8s.io", "tcproutes"),
     reference_grants: Document = ("gateway.networking.k8s.io", "referencegrants"),
+    backend_tls_policies: Document = ("gateway.networking.k8s.io", "backendtlspolicies"),
     autoscalers: HorizontalPodAutoscaler = ("autoscaling", "horizontalpodautoscalers"),
     events: Event = ("", "events"),
 }

@@ -37,7 +37,15 @@ fn served(kubectl: &Kubectl<'_>, outside: &Outside) -> anyhow::Result<()> {
     echo(kubectl)?;
     let mut store = pods::deployment("store", 1);
     let container = &mut store["spec"]["template"]["spec"]["containers"][0];
-    let command = ["/skiff", "store", "serve", "--insecure", "--data-dir=/data", "--listen-client=0.0.0.0:8080"];
+    let command = [
+        "/skiff",
+        "store",
+        "serve",
+        "--insecure",
+        "--advertise-client=http://store",
+        "--data-dir=/data",
+        "--listen-client=0.0.0.0:8080",
+    ];
     *container = json!({"name": "c", "image": container["image"], "command": command});
     apply(kubectl, &json!({"apiVersion": "v1", "kind": "List", "items": [store, pods::service("store")]}))?;
     // A file or folder with upstream's definitions, for who has them.

@@ -64,6 +64,7 @@ pub fn wishes(view: &View) -> BTreeMap<Key, Wish> {
     let (gateways, routes) = gateway::judge(view);
     let mut claims = claims::of_ingresses(view);
     claims.extend(claims::of_gateways(&gateways, &routes));
+    claims.retain(|claim| !claim.host.is_empty());
     claims.sort_by_key(|claim| claim.since);
     for (key, ingress) in asking {
         let Some(by) = view.identity_at(&ingresses::resource(), key) else { continue };

@@ -5,7 +5,7 @@ use super::ingresses;
 use skiff_view::{Identity, View};
 
 pub struct Claim<'a> {
-    /// Never any.
+    /// Empty: any.
     pub host: &'a str,
     pub since: i64,
     pub kind: &'static str,
@@ -19,7 +19,7 @@ pub fn of_ingresses(view: &View) -> Vec<Claim<'_>> {
     for (key, ingress) in view.served_ingresses() {
         let Some(by) = view.identity_at(&ingresses::resource(), key) else { continue };
         let since = ingress.metadata.creation_timestamp.as_ref().map_or(0, |at| at.0.as_second());
-        let hosts = ingresses::hosts(ingress).into_iter().filter(|host| !host.is_empty());
+        let hosts = ingresses::hosts(ingress).into_iter();
         all.extend(hosts.map(|host| Claim { host, since, kind: "Ingress", by, port: None }));
     }
     all
@@ -31,12 +31,17 @@ pub fn of_gateways<'a>(gateways: &'a [Gateway<'_>], routes: &'a [Route<'_>]) -> 
     for (gateway, listener) in gateways.iter().flat_map(|one| one.served().map(move |listener| (one, listener))) {
         let (by, port) = (&*gateway.object.identity, listener.port);
         let claim = |host: &'a String, since| Claim { host, since, kind: "Gateway", by, port: Some(port) };
-        all.push(claim(&listener.host, listener.since));
-        for route in routes.iter().take_while(|_| listener.host.is_empty()).filter_map(|route| route.served.as_ref()) {
+        if !listener.host.is_empty() {
+            all.push(claim(&listener.host, listener.since));
+            continue;
+        }
+        for route in routes.iter().filter_map(|route| route.served.as_ref()) {
             let here = route.attachments.iter().filter(|at| at.port == port && at.listener_host.is_empty());
-            all.extend(here.flat_map(|at| &at.hosts).map(|host| claim(host, route.since)));
+            all.extend(
+                here.flat_map(|at| &at.hosts)
+                    .map(|host| claim(host, if host.is_empty() { listener.since } else { route.since })),
+            );
         }
     }
-    all.retain(|claim| !claim.host.is_empty());
     all
 }

@@ -30,6 +30,7 @@ impl Controller for Gateways {
             (GROUP, "tlsroutes"),
             (GROUP, "tcproutes"),
             (GROUP, "referencegrants"),
+            (GROUP, "backendtlspolicies"),
             ("networking.k8s.io", "ingresses"),
             ("", "namespaces"),
             ("", "nodes"),
@@ -147,8 +148,12 @@ fn of_gateway(c: &Context<'_>, gateway: &Gateway<'_>, nodes: &[(String, Report)]
         listeners.push(json!({"name": name, "supportedKinds": kinds, "attachedRoutes": listener.attached, "conditions": conditions}));
         ports.extend(programmed);
     }
-    let whole =
-        nodes.iter().filter(|(_, node)| !ports.is_empty() && ports.iter().all(|port| node.ports.contains(port)));
+    // One node that claims a port which nobody has must not become the only address by that.
+    let is_usual = |port: &&u16| 2 * nodes.iter().filter(|(_, node)| node.ports.contains(port)).count() > nodes.len();
+    let usual: Vec<_> = ports.iter().filter(is_usual).collect();
+    let whole = nodes.iter().filter(|(_, node)| {
+        ports.iter().any(|port| node.ports.contains(port)) && usual.iter().all(|port| node.ports.contains(port))
+    });
     let addresses: Vec<_> =
         whole.take(ADDRESSES_MAX).map(|(ip, _)| json!({"type": "IPAddress", "value": ip})).collect();
     let refused = gateway.listeners.iter().filter(|one| one.served.is_err());
@@ -217,12 +222,15 @@ fn shared_hosts(view: &View, gateways: &[Gateway<'_>], routes: &[Route<'_>]) -> 
     let (ingresses, mut told, mut actions) = (claims::of_ingresses(view), BTreeSet::new(), Vec::new());
     let named = claims::of_gateways(gateways, routes);
     for one in named.iter().filter(|one| one.port.is_some_and(|port| ports.contains(&port))) {
-        for other in ingresses.iter().filter(|other| covers(one.host, other.host) || covers(other.host, one.host)) {
+        let equals = ingresses.iter().filter(|other| other.host.is_empty() == one.host.is_empty());
+        for other in equals.filter(|other| covers(one.host, other.host) || covers(other.host, one.host)) {
             let (older, younger) = if one.since < other.since { (one, other) } else { (other, one) };
             if told.insert(&younger.by.uid) {
                 let message = format!(
                     "the {} {} named {} first, and gets its requests on the ports that both have",
-                    older.kind, older.by.key, older.host
+                    older.kind,
+                    older.by.key,
+                    if older.host.is_empty() { "any host" } else { older.host }
                 );
                 actions.extend(warning(younger.by, younger.kind, "HostTaken", message).once(view));
             }

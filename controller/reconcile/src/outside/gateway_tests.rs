@@ -266,3 +266,39 @@ fn a_certificate_is_for_who_named_its_host_first() {
     check("*.z", "e", "wildcard");
     check("b.x", "d", "same namespace");
 }
+
+#[test]
+fn a_node_speaks_for_its_own_address_only() {
+    let mut world = world();
+    for (n, said) in [(2, "80, 443, 81; no usable certificate is in d/tls"), (3, "80")] {
+        let mut node = node(n, json!({}));
+        node["status"]["conditions"][1]["message"] = format!("Gateways are served on {said}").into();
+        world.put(node);
+    }
+    let listeners = [https(json!({"name": "tls"})), json!({"name": "a"}), json!({"name": "b", "port": 81})];
+    gateway(&mut world, "d/g", 0, &listeners.map(listener));
+    let status = statuses(&mut world)["g"].take();
+    let addresses: Vec<_> = list_at(&status, &["addresses"]).iter().map(|one| str_at(one, &["value"])).collect();
+    assert_eq!((addresses, &*faults(&status["listeners"][0])), (vec!["192.0.2.1", "192.0.2.2"], ""));
+}
+
+#[test]
+fn who_wants_tls_is_not_spoken_to_without() {
+    let mut world = world();
+    put(&mut world, "backendtlspolicies", "e/p", 0, json!({"targetRefs": [{"kind": "Service", "name": "web"}]}));
+    let spec = json!({"rules": [{"backendRefs": [{"name": "web", "port": 80}]}]});
+    assert_eq!(route(world, json!({}), spec).0, "UnsupportedProtocol");
+}
+
+#[test]
+fn a_gateway_hears_that_an_older_ingress_takes_any_host() {
+    for (hosts, expect) in [(json!([]), true), (json!(["a.x"]), false)] {
+        let mut world = world();
+        for object in own_ingress(json!({})) {
+            world.put(object);
+        }
+        gateway(&mut world, "d/g", 1, &[listener(json!({}))]);
+        put(&mut world, "httproutes", "d/r", 1, json!({"parentRefs": [{"name": "g"}], "hostnames": hosts}));
+        assert_eq!(format!("{:?}", world.plan(&Gateways, "gateways")).contains("d/i named any host first"), expect);
+    }
+}

@@ -65,7 +65,8 @@ impl Referrer<'_> {
         else {
             return fault("BackendNotFound", format!("there is no Service {key} with the TCP port {number}"));
         };
-        if self.speaks_http() && matches!(port.app_protocol.as_deref(), Some("https" | "kubernetes.io/wss")) {
+        let is_wanted = matches!(port.app_protocol.as_deref(), Some("https" | "kubernetes.io/wss"));
+        if self.speaks_http() && (is_wanted || has_tls_policy(self.view, &key, port.name.as_deref())) {
             return fault(
                 "UnsupportedProtocol",
                 format!("the Service {key} wants TLS, which is not spoken to pods; use a TLSRoute"),
@@ -73,4 +74,12 @@ impl Referrer<'_> {
         }
         Ok(Target { namespace: key.namespace, service: key.name, port: Port::Number(port.port as u16) })
     }
+}
+
+fn has_tls_policy(view: &View, service: &Key, port: Option<&str>) -> bool {
+    let policies = view.backend_tls_policies.namespace(&service.namespace);
+    policies.flat_map(|(_, policy)| list_at(&policy.json, &["spec", "targetRefs"])).any(|target| {
+        let is_for_port = target["sectionName"].as_str().is_none_or(|named| Some(named) == port);
+        target["kind"] == "Service" && target["name"] == service.name && is_for_port
+    })
 }
