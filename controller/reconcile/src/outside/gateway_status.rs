@@ -74,6 +74,8 @@ fn write(object: &Document, status: Value) -> Option<Action> {
     (object.json["status"] != status).then(|| {
         let mut changed = object.json.clone();
         changed["status"] = status;
+        // It is the stored one, which upstream's definitions have older than the one that is written to. The API fills that in.
+        changed.as_object_mut().and_then(|fields| fields.shift_remove("apiVersion"));
         Action::Update {
             resource: Resource::clone(&object.identity.resource),
             object: changed,

@@ -19,7 +19,7 @@ fn put(world: &mut World, plural: &str, key: &str, second: u8, spec: Value) {
     let ((namespace, name), made) = (key.split_once('/').unwrap(), format!("1970-01-01T00:00:{second:02}Z"));
     let metadata = json!({"namespace": namespace, "name": name, "uid": key, "creationTimestamp": made,
         "annotations": {acme::ANNOTATION: "true"}});
-    store(world, plural, &json!({"metadata": metadata, "spec": spec}));
+    store(world, plural, &json!({"apiVersion": format!("{GROUP}/v1beta1"), "metadata": metadata, "spec": spec}));
 }
 
 fn gateway(world: &mut World, key: &str, second: u8, listeners: &[Value]) {
@@ -64,6 +64,7 @@ fn statuses(world: &mut World) -> Value {
     let mut all = json!({});
     for action in world.plan(&Gateways, "gateways").actions {
         if let Action::Update { resource, object, .. } = action {
+            assert_eq!(object.get("apiVersion"), None, "the stored version would be refused");
             all[name(&object)] = object["status"].clone();
             store(world, &resource.plural, &object);
         }
