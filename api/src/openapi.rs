@@ -194,6 +194,14 @@ fn list_shape_schema(list: &ListShape) -> Value {
 
 fn field_schema(def: &TypeDef, field: &Field, words: &HashMap<&str, &str>) -> Value {
     let mut schema = shape_schema(&field.shape);
+    // Elsewhere "any" is any object; a definition's defaults and examples may be lists or words too, and kubectl checks that of a List.
+    if def.name.ends_with("JSONSchemaProps") {
+        let places = ["", "/items", "/additionalProperties"];
+        let any = places.into_iter().find(|at| schema.pointer(at) == Some(&shape_schema(&Shape::Any)));
+        if let Some(any) = any.and_then(|at| schema.pointer_mut(at)) {
+            *any = json!({});
+        }
+    }
     if let Some(values) = ENUMS.get(format!("{}.{}", def.name, field.name).as_str()) {
         let of = if schema.get("items").is_some() { &mut schema["items"] } else { &mut schema };
         of["enum"] = values.split(' ').map(Value::from).collect();

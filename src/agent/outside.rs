@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// How long an agent that is told to stop waits for requests: no new ones are taken meanwhile.
-const DRAIN_MAX: std::time::Duration = std::time::Duration::from_secs(5);
+const DRAIN_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The running proxy, and where new tables go. Cheap to clone.
 #[derive(Clone)]

@@ -20,17 +20,16 @@ pub async fn run(shared: Arc<Shared>, client: Client, stop: CancellationToken) {
     loop {
         match start(&shared, &client).await {
             Ok(mut agent) => tokio::select! {
-                            ended = agent.wait() => tracing::warn!(?ended, "this machine's agent ended; it is started again"),
-                            () = stop.cancelled() => {
-                                if let Some(pid) = agent.id() {
-                                    let pid = nix::unistd::Pid::from_raw(pid as i32);
-                                    let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM);
-                                }
-                                // Longer than it lets requests from outside end.
-            let _ = tokio::time::timeout(Duration::from_secs(7), agent.wait()).await;
-                                return;
-                            }
-                        },
+                ended = agent.wait() => tracing::warn!(?ended, "this machine's agent ended; it is started again"),
+                () = stop.cancelled() => {
+                    if let Some(pid) = agent.id() {
+                        let pid = nix::unistd::Pid::from_raw(pid as i32);
+                        let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM);
+                    }
+                    let _ = tokio::time::timeout(Duration::from_secs(2), agent.wait()).await;
+                    return;
+                }
+            },
             Err(e) => tracing::warn!("this machine's agent was not started, trying again: {e:#}"),
         }
         tokio::select! {

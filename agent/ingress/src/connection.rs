@@ -78,7 +78,7 @@ impl Reception {
     }
 
     /// Passes all bytes on, beginning with those that were `heard` already.
-    async fn join(&self, mut guest: Guest, client: IpAddr, host: &str, heard: &[u8]) -> io::Result<()> {
+    async fn join(&self, guest: Guest, client: IpAddr, host: &str, heard: &[u8]) -> io::Result<()> {
         let (route, backend) = self.backend(host).ok_or_else(|| io::Error::other("no route has a backend for it"))?;
         let mut tried = Vec::new();
         while tried.len() < TRIES
@@ -89,7 +89,7 @@ impl Reception {
             let Ok(mut stream) = dial(pod.at).await.map(TokioIo::into_inner) else { continue };
             tracing::debug!(target: "access", %client, port = self.entry.port, host, route, pod = %pod.at);
             stream.write_all(heard).await?;
-            return tokio::io::copy_bidirectional(&mut guest, &mut stream).await.map(drop);
+            return carry(guest, stream, self.head_timeout).await;
         }
         Err(io::Error::other(format!("no pod of {route} takes it")))
     }
@@ -135,5 +135,36 @@ impl Reception {
             ended = &mut connection => ended.map_err(io::Error::other),
             () = visits.idle(2 * self.head_timeout) => Ok(()),
         }
+    }
+}
+
+/// Both ways until both have ended. A client whose pod has said its last has `patience` to do the same: it holds one of the node's places.
+async fn carry(
+    client: impl AsyncRead + AsyncWrite,
+    pod: impl AsyncRead + AsyncWrite,
+    patience: Duration,
+) -> io::Result<()> {
+    let ((from_client, to_client), (from_pod, to_pod)) = (tokio::io::split(client), tokio::io::split(pod));
+    let (mut up, mut down) = (pin!(one_way(from_client, to_pod)), pin!(one_way(from_pod, to_client)));
+    tokio::select! {
+        ended = &mut up => { ended?; down.await }
+        ended = &mut down => { ended?; timeout(patience, up).await? }
+    }
+}
+
+async fn one_way(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+    tokio::io::copy(&mut from, &mut to).await?;
+    to.shutdown().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_does_not_stay_after_its_pod() {
+        let ((_silent, client), (_, pod)) = (tokio::io::duplex(8), tokio::io::duplex(8));
+        let ended = timeout(Duration::from_secs(30), carry(client, pod, Duration::from_millis(10))).await;
+        assert_eq!(ended.unwrap().unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }

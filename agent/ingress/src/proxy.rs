@@ -49,9 +49,9 @@ fn bad(words: &str) -> Refusal {
 
 /// A path that leads upwards would be matched as one thing and served as another. Clients resolve it before they ask (RFC 3986, section 5.2.4).
 fn leads_upwards(path: &str) -> bool {
-    let dots = [".", "..", "%2e", ".%2e", "%2e.", "%2e%2e"];
-    let is_dots = |element: &str| dots.iter().any(|dots| element.eq_ignore_ascii_case(dots));
-    path.split('/').any(is_dots)
+    // Some servers decode before they resolve, take a backslash for a slash, or cut an element at a semicolon.
+    let path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
+    path.split(['/', '\\']).any(|element| matches!(element.split(';').next(), Some("." | "..")))
 }
 
 impl Asked {
@@ -359,5 +359,15 @@ mod tests {
         check("/a/../b", "a.example", Err(".. in it"));
         check("/a/%2E%2e/b", "a.example", Err(".. in it"));
         check("/a/.../b..", "a.example", Ok("a.example /a/.../b.."));
+    }
+
+    #[test]
+    fn no_spelling_leads_upwards() {
+        for path in ["/a/../b", "/%2E%2e", "/..%2fb", "/a%5c..", "/..;x/b", "/./b"] {
+            assert!(leads_upwards(path), "{path}");
+        }
+        for path in ["/", "/a..b", "/.well-known/...", "/a%2fb;.."] {
+            assert!(!leads_upwards(path), "{path}");
+        }
     }
 }

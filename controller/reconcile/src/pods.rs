@@ -39,10 +39,13 @@ pub fn availability(c: &Context<'_>, pod: &Pod, min_seconds: i32) -> Result<(), 
     if min_seconds > 0 && at > c.now {
         return Err(Some(at));
     }
-    // A Service that came later takes nothing back.
+    // A Service that came later takes nothing back. Times are whole seconds; within one, revisions tell.
+    let revision = |version: &str| version.parse::<u64>().ok();
     let awaits = |service: &Service| {
+        let (made, version) = (&service.metadata.creation_timestamp, service.metadata.resource_version.as_deref());
         selects(service, Some(&pod.labels))
-            && service.metadata.creation_timestamp.as_ref().is_none_or(|made| made.0 <= since)
+            && (made.as_ref().map(|made| made.0), version.and_then(revision))
+                < (Some(since), revision(&pod.identity.resource_version))
     };
     let is_awaited = c.now.duration_since(since).abs() < UNREACHED_MAX
         && c.view.services.namespace(&pod.identity.key.namespace).any(|(_, service)| awaits(service))

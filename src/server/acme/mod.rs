@@ -17,7 +17,7 @@ use skiff_manager::Leading;
 use skiff_reconcile::acme::{self, Wish};
 use skiff_reconcile::{EventNote, MANAGER, gateway};
 use skiff_view::{Change, Changes, Key};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
@@ -32,17 +32,21 @@ struct Keeper {
     client: Client,
     beats: Arc<Beats>,
     pace: Pace,
+    /// Certificates and keys whose Secrets were refused: an authority gives few for the same hosts.
+    unwritten: BTreeMap<Key, [String; 2]>,
 }
 
 /// Runs while this server leads.
 pub async fn run(leading: Leading, beats: Arc<Beats>) {
     let mut changes = leading.changes.subscribe();
-    let mut keeper = Keeper { client: leading.client(MANAGER), leading, beats, pace: Pace::default() };
+    let mut keeper =
+        Keeper { client: leading.client(MANAGER), leading, beats, pace: Pace::default(), unwritten: BTreeMap::new() };
     loop {
         // What has come until now is in the view.
         changes = changes.resubscribe();
         let wishes = acme::wishes(&keeper.leading.view.read());
         keeper.pace.keep(|key| wishes.contains_key(key), Timestamp::now());
+        keeper.unwritten.retain(|key, _| wishes.contains_key(key));
         for (key, wish) in wishes.iter().filter(|(_, wish)| !wish.is_early || wish.refused.is_some()) {
             keeper.look(key, wish).await;
         }
@@ -97,6 +101,24 @@ impl Keeper {
         if let Some(renewal) = self.renewal(key, hosts).await?.filter(|at| *at > Timestamp::now()) {
             return Ok(Some(renewal));
         }
+        let is_good =
+            |pair: &[String; 2]| pace::renewal(pair[0].as_bytes(), hosts).is_some_and(|at| at > Timestamp::now());
+        let pair = match self.unwritten.remove(key).filter(is_good) {
+            Some(pair) => pair,
+            None => self.order(key, hosts).await?,
+        };
+        ensure!(
+            is_good(&pair),
+            "the authority gave one that is for other hosts or due already; look at this server's clock"
+        );
+        let written =
+            secrets::write(&self.client, key, "kubernetes.io/tls", &[("tls.crt", &pair[0]), ("tls.key", &pair[1])])
+                .await;
+        written.inspect_err(|_| drop(self.unwritten.insert(key.clone(), pair)))?;
+        Ok(None)
+    }
+
+    async fn order(&mut self, key: &Key, hosts: &BTreeSet<String>) -> anyhow::Result<[String; 2]> {
         let ordering = async {
             let account = account::open(&self.client).await?;
             ensure!(
@@ -107,12 +129,7 @@ impl Keeper {
         };
         let ordered = timeout(ORDER_MAX, ordering).await;
         secrets::remove(&self.client, &acme::challenges()).await;
-        let [certificate, private] = ordered.context("the authority takes too long")??;
-        let is_good = pace::renewal(certificate.as_bytes(), hosts).is_some_and(|at| at > Timestamp::now());
-        ensure!(is_good, "the authority gave one that is for other hosts or due already; look at this server's clock");
-        secrets::write(&self.client, key, "kubernetes.io/tls", &[("tls.crt", &certificate), ("tls.key", &private)])
-            .await?;
-        Ok(None)
+        ordered.context("the authority takes too long")?
     }
 
     async fn renewal(&self, key: &Key, hosts: &BTreeSet<String>) -> anyhow::Result<Option<Timestamp>> {

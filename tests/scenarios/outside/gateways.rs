@@ -54,6 +54,10 @@ fn served(kubectl: &Kubectl<'_>, outside: &Outside) -> anyhow::Result<()> {
     }
     kubectl.local.run(&["gateway", "install"])?;
     ensure!(!kubectl.local.run(&["gateway", "install"])?.contains("created"), "something was made twice");
+    // As a backup is played back: kubectl itself checks a List, by the published schemas.
+    let backup =
+        kubectl.run("get crd httproutes.gateway.networking.k8s.io gateways.gateway.networking.k8s.io -o json")?;
+    kubectl.pipe("create --dry-run=client -f -", &backup)?;
     kubectl.will_say("get gatewayclass skiff", &["skiff.dev/gateway", "True"])?;
     kubectl.pipe("apply -f -", include_str!("gateways.yaml"))?;
     http(outside)?;

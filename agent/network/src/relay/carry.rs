@@ -9,7 +9,7 @@ use std::time::Duration;
 use nix::sys::socket::{setsockopt, sockopt};
 use skiff_netlink::Cidr;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -28,11 +28,16 @@ const DATAGRAMS_WAITING_MAX: usize = 32;
 pub struct Keeper {
     pub door: Door,
     pub doors: watch::Receiver<Doors>,
-    /// For the flows of all doors: they take the agent's descriptors.
-    pub room: Arc<Semaphore>,
+    /// For the flows of this door, and for those of all: they take the agent's descriptors.
+    pub room: [Arc<Semaphore>; 2],
 }
 
 impl Keeper {
+    fn place(&self) -> Option<[OwnedSemaphorePermit; 2]> {
+        let [own, shared] = self.room.clone().map(|room| room.try_acquire_owned().ok());
+        Some([own?, shared?])
+    }
+
     /// Connections outlive it.
     pub async fn tcp(self, listener: TcpListener) {
         for turn in 0.. {
@@ -41,7 +46,7 @@ impl Keeper {
                 continue;
             };
             let to = self.doors.borrow().choose(self.door, from.ip(), turn);
-            if let Some((to, place)) = to.zip(self.room.clone().try_acquire_owned().ok()) {
+            if let Some((to, place)) = to.zip(self.place()) {
                 tokio::spawn(async move { drop((connection(client, to).await, place)) });
             }
         }
@@ -60,7 +65,7 @@ impl Keeper {
             if !flows.get(&from).is_some_and(|(to, _)| doors.leads(self.door, from.ip(), *to)) {
                 turn += 1;
                 let to = doors.choose(self.door, from.ip(), turn);
-                let Some((to, place)) = to.zip(self.room.clone().try_acquire_owned().ok()) else { continue };
+                let Some((to, place)) = to.zip(self.place()) else { continue };
                 let ((waiting, datagrams), socket) = (mpsc::channel(DATAGRAMS_WAITING_MAX), socket.clone());
                 tasks.spawn(async move { drop((flow(&socket, from, datagrams, to).await, place)) });
                 flows.insert(from, (to, waiting));

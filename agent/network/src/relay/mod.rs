@@ -143,7 +143,11 @@ impl Relay {
     fn keep(&self, door: Door, chain: &ChainId) -> Result<JoinHandle<()>> {
         let side = if matches!(chain, ChainId::Inside(_)) { &self.own } else { &self.node };
         let bound = |kind| anyhow::Ok(netns::inside_file(&side.namespace, || bind(door, kind))??);
-        let keeper = Keeper { door, doors: self.doors.subscribe(), room: self.room.clone() };
+        let keeper = Keeper {
+            door,
+            doors: self.doors.subscribe(),
+            room: [Arc::new(Semaphore::new(FLOWS_MAX / 4)), self.room.clone()],
+        };
         Ok(match door.protocol {
             Protocol::Tcp => tokio::spawn(keeper.tcp(TcpListener::from_std(bound(SockType::Stream)?.into())?)),
             Protocol::Udp => tokio::spawn(keeper.udp(UdpSocket::from_std(bound(SockType::Datagram)?.into())?)),

@@ -87,6 +87,8 @@ pub struct Interest {
     policies: Policies,
     ingresses: Ingresses,
     routing: routing::Routing,
+    /// It is judged once for all changes that are told with one revision.
+    routed_at: u64,
     drains: Drains,
 }
 
@@ -178,7 +180,7 @@ impl Interest {
                 self.look(moment, resource, &change.key, revision, &mut woken);
             }
         }
-        if is_rerouted {
+        if is_rerouted && std::mem::replace(&mut self.routed_at, revision) != revision {
             self.look_at_routing(moment, revision, &mut woken);
         }
         woken

@@ -43,7 +43,11 @@ fn refusal(host: &str, namespace: &str, claims: &[Claim<'_>]) -> Option<String> 
     if host.is_empty() || host.starts_with('*') {
         return Some("HTTP-01 proves single hosts only; name each, without a wildcard".into());
     }
-    let Some(widest) = claims.iter().find(|claim| covers(claim.host, host)) else {
+    // The wildcard of an Ingress stands for one label only.
+    let has = |claim: &&Claim<'_>| {
+        covers(claim.host, host) && (claim.port.is_some() || claim.host.split('.').count() == host.split('.').count())
+    };
+    let Some(widest) = claims.iter().find(has) else {
         return Some(format!("nothing is served for {host}; add a rule for it"));
     };
     let owners = [widest].into_iter().chain(claims.iter().find(|claim| claim.host == host));

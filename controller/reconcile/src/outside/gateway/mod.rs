@@ -30,6 +30,9 @@ pub(super) fn ports(view: &View) -> BTreeSet<u16> {
 
 /// What nodes are to serve.
 pub fn parts(view: &View) -> BTreeMap<Key, Part> {
+    if classes(view).next().is_none() {
+        return BTreeMap::new();
+    }
     let (gateways, routes) = judge(view);
     let listeners = gateways.iter().map(|one| (one.object, Part::Listeners(one.served().cloned().collect())));
     let routes = routes.into_iter().filter_map(|one| Some((one.object, Part::Route(one.served?))));
