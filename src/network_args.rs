@@ -3,15 +3,25 @@
 use skiff_dns::Upstream;
 use skiff_network::Overlay;
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 #[derive(clap::Args, Clone, Debug, PartialEq)]
 pub struct NetworkArgs {
     /// The address at which other nodes reach this one; with IPv4 and IPv6 one of each, in the same order on all nodes [default: that towards the server]
     #[arg(long, value_delimiter = ',')]
     pub node_ip: Vec<IpAddr>,
-    /// How pods of other nodes are reached, the same on all nodes: by routes within a subnet and VXLAN beyond it, or by VXLAN always
-    #[arg(long, default_value = "auto", value_parser = ["auto", "vxlan"])]
+    /// How pods of other nodes are reached, the same on all nodes: by routes within a subnet and VXLAN beyond it, by VXLAN always, encrypted, or as CNI plugins see to it
+    #[arg(long, default_value = "auto", value_parser = ["auto", "vxlan", "wireguard", "none"], requires_if("none", "cni_dir"))]
     overlay: String,
+    /// Let the CNI plugins in this directory make pods' links; NetworkPolicies then hold only if one of them sees to it
+    #[arg(long, value_name = "DIR")]
+    pub cni_dir: Option<PathBuf>,
+    /// Where their configuration is [default: /etc/cni/net.d]
+    #[arg(long, value_name = "DIR", requires = "cni_dir")]
+    pub cni_conf_dir: Option<PathBuf>,
+    /// Send no probes to other nodes: this one is Ready without, and finds no narrow ways
+    #[arg(long)]
+    pub no_peer_probes: bool,
     /// The largest packet of new pods, bytes [default: what the node's device takes, less the overlay's headers]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1280..=65_535))]
     pub mtu: Option<u32>,
@@ -25,7 +35,12 @@ pub struct NetworkArgs {
 
 impl NetworkArgs {
     pub fn overlay(&self) -> Overlay {
-        if self.overlay == "vxlan" { Overlay::Vxlan } else { Overlay::Auto }
+        match self.overlay.as_str() {
+            "vxlan" => Overlay::Vxlan,
+            "wireguard" => Overlay::Wireguard,
+            "none" => Overlay::None,
+            _ => Overlay::Auto,
+        }
     }
 
     /// The same as a command line; `node_ip` where none was given.
@@ -38,6 +53,9 @@ impl NetworkArgs {
                 self.ingress_proxy_protocol_from.iter().map(|range| format!("--ingress-proxy-protocol-from={range}")),
             )
             .chain(self.mtu.map(|mtu| format!("--mtu={mtu}")))
+            .chain(self.cni_dir.iter().map(|dir| format!("--cni-dir={}", dir.display())))
+            .chain(self.cni_conf_dir.iter().map(|dir| format!("--cni-conf-dir={}", dir.display())))
+            .chain(self.no_peer_probes.then(|| "--no-peer-probes".into()))
             .chain([format!("--overlay={}", self.overlay)])
             .collect()
     }

@@ -25,7 +25,9 @@ pub fn block_on<T>(threads: usize, work: impl Future<Output = anyhow::Result<T>>
 
 /// Messages of a process that serves go to stderr; `SKIFF_LOG` chooses which.
 pub fn log_to_stderr() {
-    let filter = tracing_subscriber::EnvFilter::try_from_env("SKIFF_LOG").unwrap_or_else(|_| "info".into());
+    // To boringtun a peer that falls idle is an error.
+    let filter =
+        tracing_subscriber::EnvFilter::try_from_env("SKIFF_LOG").unwrap_or_else(|_| "info,boringtun=off".into());
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false).init();
 }
 

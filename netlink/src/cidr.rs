@@ -39,9 +39,14 @@ impl Cidr {
         Some(Cidr::around(address, prefix.parse().ok().filter(|bits| *bits <= width(address))?))
     }
 
-    /// Ranges with a comma between, at most one of each family.
+    /// Ranges with a comma between.
+    pub fn list(text: &str) -> Result<Vec<Cidr>, BadCidr> {
+        text.split(',').map(str::parse).collect()
+    }
+
+    /// The same, at most one of each family.
     pub fn of_each_family(text: &str) -> Result<Vec<Cidr>, BadCidr> {
-        let all = text.split(',').map(str::parse).collect::<Result<Vec<Cidr>, _>>()?;
+        let all = Cidr::list(text)?;
         match all[..] {
             [_] => Ok(all),
             [one, other] if !one.is_of_family(other.base) => Ok(all),

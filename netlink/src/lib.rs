@@ -9,6 +9,7 @@
 //! - [`route`]: links, addresses, routes, neighbours, rates (rtnetlink(7)).
 //! - [`nft`]: nftables objects, expressions and batches.
 //! - [`conntrack`]: finding and deleting tracked flows.
+//! - [`wireguard`]: the keys and peers of the kernel's WireGuard.
 //! - [`cidr`]: a range of addresses.
 
 pub mod cidr;
@@ -18,6 +19,7 @@ pub mod nft;
 pub mod route;
 pub mod socket;
 pub mod wire;
+pub mod wireguard;
 
 pub use cidr::{Cidr, octets};
 pub use socket::{Error, Result};

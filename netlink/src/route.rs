@@ -70,12 +70,23 @@ pub struct Route {
     pub kind: u8,
     /// The gateway is on the device although no subnet says so.
     pub onlink: bool,
+    /// The largest packet, where that is less than the device takes.
+    pub mtu: Option<u32>,
 }
 
 impl Route {
     /// A route straight to what is on a device.
     pub fn direct(to: Cidr, device: u32, protocol: u8) -> Route {
-        Route { to, device: Some(device), via: None, source: None, protocol, kind: libc::RTN_UNICAST, onlink: false }
+        Route {
+            to,
+            device: Some(device),
+            via: None,
+            source: None,
+            protocol,
+            kind: libc::RTN_UNICAST,
+            onlink: false,
+            mtu: None,
+        }
     }
 }
 
@@ -132,12 +143,17 @@ impl Rt {
 
     /// Makes a bridge.
     pub fn add_bridge(&mut self, name: &str) -> Result<()> {
+        self.add_link("bridge", name)
+    }
+
+    /// Makes a device of a kind that needs no more than a name.
+    pub fn add_link(&mut self, kind: &str, name: &str) -> Result<()> {
         let mut message = Message::new(libc::RTM_NEWLINK, CREATE);
         message.raw(&[0; IFINFO_LENGTH]).text(libc::IFLA_IFNAME, name);
         message.nest(IFLA_LINKINFO, |info| {
-            info.attr(IFLA_INFO_KIND, b"bridge");
+            info.attr(IFLA_INFO_KIND, kind.as_bytes());
         });
-        self.socket.request(&format!("make the bridge {name}"), message)
+        self.socket.request(&format!("make the {kind} {name}"), message)
     }
 
     /// Makes a VXLAN device that learns nothing by itself: `id` and UDP `port` name the overlay, `local` is the outer source address.
@@ -172,6 +188,12 @@ impl Rt {
         let mut message = Message::new(libc::RTM_NEWLINK, 0);
         message.raw(&header);
         self.socket.request(&format!("bring device {index} up"), message)
+    }
+
+    pub fn set_mtu(&mut self, index: u32, mtu: u32) -> Result<()> {
+        let mut message = Message::new(libc::RTM_SETLINK, 0);
+        message.raw(&header_for(index)).number(libc::IFLA_MTU, mtu);
+        self.socket.request(&format!("give device {index} an MTU of {mtu}"), message)
     }
 
     /// Holds what a device sends to so many bytes a second, by a token bucket (tc-tbf(8)).
@@ -285,6 +307,7 @@ impl Rt {
     }
 }
 
+const RTAX_MTU: u16 = 2;
 const NTF_SELF: u8 = 2;
 const NUD_PERMANENT: u16 = 0x80;
 const RTNH_F_ONLINK: u32 = 4;
@@ -371,6 +394,11 @@ fn route_message(kind: u16, flags: i32, route: &Route) -> Message {
     if let Some(via) = route.via {
         message.address(libc::RTA_GATEWAY, via);
     }
+    if let Some(mtu) = route.mtu {
+        message.nest(libc::RTA_METRICS, |metrics| {
+            metrics.number(RTAX_MTU, mtu);
+        });
+    }
     if let Some(source) = route.source {
         message.address(libc::RTA_PREFSRC, source);
     }
@@ -395,6 +423,7 @@ fn route_of(payload: &[u8]) -> Option<Route> {
         protocol: header[5],
         kind: header[7],
         onlink: wire::number(&header[8..])? & RTNH_F_ONLINK != 0,
+        mtu: wire::find(attributes, libc::RTA_METRICS).and_then(|metrics| wire::number(wire::find(metrics, RTAX_MTU)?)),
     })
 }
 

@@ -77,6 +77,11 @@ impl Socket {
         Socket::open(SockProtocol::NetlinkNetFilter, "open a netfilter netlink socket")
     }
 
+    /// Families that are found by name.
+    pub fn generic() -> Result<Socket> {
+        Socket::open(SockProtocol::NetlinkGeneric, "open a generic netlink socket")
+    }
+
     fn open(protocol: SockProtocol, what: &str) -> Result<Socket> {
         let fail = |error: nix::Error| Error::new(what, error);
         let fd = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol).map_err(fail)?;

@@ -57,6 +57,7 @@ impl Place {
                 name: node.metadata.name.clone()?,
                 node_ips: addresses().filter(|a| a.type_ == "InternalIP").flat_map(|a| a.address.parse()).collect(),
                 pod_cidrs: ranges.iter().flat_map(|range| range.parse()).collect(),
+                key: super::encryption::key_of(node),
             };
             (!peer.node_ips.is_empty() && !peer.pod_cidrs.is_empty()).then_some(peer)
         };

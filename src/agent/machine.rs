@@ -108,7 +108,7 @@ impl Machine {
     }
 
     /// The Node object. `ready`: false while the node is not wired up yet; `more`: what else the agent says of it.
-    pub fn object(&self, ready: bool, pressure: Pressure, more: Option<&Condition>) -> Value {
+    pub fn object(&self, ready: bool, pressure: Pressure, more: &[Condition]) -> Value {
         let arch = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
         let mut labels = json!({
             "kubernetes.io/hostname": self.node, "kubernetes.io/os": "linux", "kubernetes.io/arch": arch,
@@ -122,7 +122,7 @@ impl Machine {
     }
 
     /// The status that the agent vouches for.
-    pub fn status(&self, ready: bool, pressure: Pressure, more: Option<&Condition>) -> Value {
+    pub fn status(&self, ready: bool, pressure: Pressure, more: &[Condition]) -> Value {
         let arch = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
         let now = skiff_api::meta::format_time(Timestamp::now());
         let condition = |type_: &str, status: bool, reason: &str, message: &str| {
@@ -133,9 +133,14 @@ impl Machine {
             pressure.conditions().map(|one| condition(one.kind, one.holds, one.reason, one.message)).to_vec();
         conditions.push(match ready {
             true => condition("Ready", true, "KubeletReady", "the agent runs and the node's network is up"),
-            false => condition("Ready", false, "KubeletNotReady", "the agent is starting"),
+            false => condition(
+                "Ready",
+                false,
+                "KubeletNotReady",
+                "the agent is starting, or reaches no other node (see NetworkUnavailable)",
+            ),
         });
-        conditions.extend(more.map(|more| condition(more.kind, more.status, more.reason, &more.message)));
+        conditions.extend(more.iter().map(|more| condition(more.kind, more.status, more.reason, &more.message)));
         let amounts = |cpu_millis: i64, memory_bytes: i64, disk_bytes: i64| {
             let cpu = if cpu_millis % 1000 == 0 { (cpu_millis / 1000).to_string() } else { format!("{cpu_millis}m") };
             let mut all = json!({

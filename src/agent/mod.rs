@@ -13,6 +13,7 @@
 pub mod checkup;
 mod derived;
 mod devices;
+mod encryption;
 pub mod enrol;
 mod health;
 mod images;
@@ -25,6 +26,8 @@ mod mirror;
 mod names;
 mod outside;
 mod peers;
+mod plugins;
+mod probes;
 mod reached;
 mod removed;
 mod requests;
@@ -160,7 +163,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         runtime: runtime.clone(),
         classes: Arc::new(requests::Classes(link.clone())),
         devices: devices::start(&link, &options.settings.device_plugin_dir(&options.data_dir)),
-        network: Arc::new(wiring::PodLinks(network.clone())),
+        network: Arc::new(wiring::PodLinks(network.clone(), plugins::start(&options, &link, &network, &welcome)?)),
         mounts: mounts.clone(),
         tokens: Arc::new(wiring::Tokens(link.clone())),
         images: Arc::new(images::ClusterImages::new(runtime.images().clone(), link.clone())),
@@ -169,20 +172,20 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let config = pods_config(&options, &welcome, &node_ips, machine.allocatable());
     let settings = kubelet::settings(&config, options.settings.max_pods);
     let pods = Pods::start(config, deps, statics.level(), reports_in).await?;
-    let ranges = wiring::ranges(&welcome);
     let names = names::start(&welcome, &options.network.dns_upstream).await?;
     let outside = outside::start(options.ingress, options.network.ingress_proxy_protocol_from.clone())?;
     tokio::spawn(outside.clone().tell(link.clone()));
     tokio::spawn(statics.clone().report(reports));
     let checkup = checkup::route(&network, &names, &dir);
     answer(&options, (pods.streams().clone(), settings), &link, &outside, checkup, mounts);
-    let (following, node) = (link.clone(), options.node.clone());
+    encryption::start(&options, &link, &network).await?;
+    let routed = probes::start(&options, &link, &network);
+    let (following, node, cluster) = (link.clone(), options.node.clone(), welcome.clone());
     let follow = move || {
         let parts = (network.clone(), names.clone(), outside.clone(), statics.clone());
-        wiring::follow(following.clone(), parts, node.clone(), ranges.clone())
+        wiring::follow(following.clone(), parts, node.clone(), cluster.clone(), routed.clone())
     };
     tokio::spawn(supervise::forever("wiring", follow));
-    link.ready();
     tokio::spawn(images::tell(runtime.images().clone(), link.clone()));
     tracing::info!(node = options.node, ?node_ips, pod_cidr = welcome.pod_cidr, "this node runs");
     futures_util::future::select(pin!(machine::wait_for_signal()), pin!(shutdown::serve(&pods, &link))).await;

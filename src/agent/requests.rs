@@ -40,7 +40,8 @@ async fn send(
     body: &Value,
 ) -> anyhow::Result<(http::StatusCode, Value)> {
     let bytes = if body.is_null() { Bytes::new() } else { body.to_string().into() };
-    let request = http::Request::builder().method(method).uri(path).header("content-type", "application/json");
+    let format = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+    let request = http::Request::builder().method(method).uri(path).header("content-type", format);
     let request = request.body(tonic::body::Body::new(Full::new(bytes)))?;
     let channel = link.channel(server)?;
     let (head, body) = channel.clone().oneshot(request).await?.into_parts();

@@ -5,12 +5,14 @@ use super::derived::Derived;
 use super::link::Link;
 use super::names::Names;
 use super::outside::Outside;
+use super::probes::Routed;
 use super::reached;
 use super::statics::Statics;
 use anyhow::Context as _;
 use futures_util::future::BoxFuture;
+use skiff_network::cni::Plugins;
 use skiff_network::policies::state::Policies;
-use skiff_network::{Cidr, Config, Network, Peer, Ranges, ServiceState, Wishes};
+use skiff_network::{Cidr, Config, Network, Overlay, Peer, Ranges, ServiceState, Wishes};
 use skiff_pods::{HostPort, PodIdentity, PodNetwork, TokenRequest, TokenSource};
 use skiff_proto::fleet as pb;
 use std::collections::BTreeSet;
@@ -30,9 +32,10 @@ pub async fn network(
     node_ips: &[IpAddr],
     welcome: &pb::Welcome,
 ) -> anyhow::Result<Network> {
-    let all = |text: &str| Cidr::of_each_family(text).context("the cluster's ranges, as the server tells them");
+    let all = |text: &str| Cidr::list(text).context("the cluster's ranges, as the server tells them");
     let like = |pods: Cidr, text: &str| {
-        let found = all(text)?.into_iter().find(|range| range.is_of_family(pods.base()));
+        let family = all(text)?.into_iter().filter(|range| range.is_of_family(pods.base()));
+        let found = family.max_by_key(|range| range.contains(pods.base()));
         found.with_context(|| {
             format!("this node's pods have {pods}, the cluster has only {text}: give every server the same ranges")
         })
@@ -48,21 +51,41 @@ pub async fn network(
         dns_ip: Some(welcome.cluster_dns.parse().context("the cluster DNS address from the server")?),
         state_dir: dir.join("network"),
         overlay: options.network.overlay(),
+        further: all(&welcome.cluster_cidr)?,
+        plugins: options.network.cni_dir.is_some(),
     };
+    anyhow::ensure!(
+        !config.plugins || config.overlay != Overlay::Wireguard,
+        "--overlay wireguard cannot tell the links of CNI plugins from the wire: leave out --cni-dir, or take a plugin that encrypts"
+    );
     tokio::task::spawn_blocking(move || Network::start(config)).await?.context("starting the node's network")
 }
 
 /// All of the cluster's own addresses.
-pub fn ranges(welcome: &pb::Welcome) -> Vec<Cidr> {
-    [&welcome.cluster_cidr, &welcome.service_cidr]
-        .into_iter()
-        .flat_map(|all| Cidr::of_each_family(all))
-        .flatten()
-        .collect()
+fn ranges(welcome: &pb::Welcome) -> Vec<Cidr> {
+    [&welcome.cluster_cidr, &welcome.service_cidr].into_iter().flat_map(|all| Cidr::list(all)).flatten().collect()
 }
 
-/// Gives pods their links.
-pub struct PodLinks(pub Network);
+/// Takes up the ranges of pods that the servers have now, if they are others; true then. Those of a server that lacks this node's own are left.
+async fn follow_ranges(link: &Link, network: &Network, welcome: &mut pb::Welcome) -> anyhow::Result<bool> {
+    let Some(cluster_cidr) = link.other_ranges(welcome) else { return Ok(false) };
+    let all = Cidr::list(&cluster_cidr)?;
+    if !Cidr::list(&welcome.pod_cidr)?
+        .iter()
+        .all(|own| all.iter().any(|range| range.contains(own.base()) && range.contains(own.last())))
+    {
+        return Ok(false);
+    }
+    network.set_ranges(all).await?;
+    tracing::info!("the cluster's pods have {cluster_cidr} now");
+    welcome.cluster_cidr = cluster_cidr;
+    link.keep_welcome(welcome)
+        .unwrap_or_else(|error| tracing::warn!("the cluster's ranges could not be kept: {error}"));
+    Ok(true)
+}
+
+/// Gives pods their links, or has plugins do it.
+pub struct PodLinks(pub Network, pub Option<Arc<Plugins>>);
 
 impl PodNetwork for PodLinks {
     fn attach(
@@ -72,7 +95,7 @@ impl PodNetwork for PodLinks {
         ports: Vec<HostPort>,
         [ingress_bandwidth, egress_bandwidth]: [Option<u64>; 2],
     ) -> BoxFuture<'static, Result<Vec<IpAddr>, String>> {
-        let network = self.0.clone();
+        let (network, plugins) = (self.0.clone(), self.1.clone());
         Box::pin(async move {
             let host_ports = ports
                 .into_iter()
@@ -85,15 +108,23 @@ impl PodNetwork for PodLinks {
                     })
                 })
                 .collect();
-            network
-                .attach(&pod.uid, &netns, Wishes { host_ports, ingress_bandwidth, egress_bandwidth })
-                .await
-                .map_err(|e| format!("{e:#}"))
+            let wishes = Wishes { host_ports, ingress_bandwidth, egress_bandwidth };
+            let attached = match plugins {
+                Some(plugins) => plugins.attach([&pod.namespace, &pod.name, &pod.uid], &netns, wishes).await,
+                None => network.attach(&pod.uid, &netns, wishes).await,
+            };
+            attached.map_err(|e| format!("{e:#}"))
         })
     }
     fn detach(&self, uid: String) -> BoxFuture<'static, Result<(), String>> {
-        let network = self.0.clone();
-        Box::pin(async move { network.detach(&uid).await.map_err(|e| format!("{e:#}")) })
+        let (network, plugins) = (self.0.clone(), self.1.clone());
+        Box::pin(async move {
+            let detached = match plugins {
+                Some(plugins) => plugins.detach(&uid).await,
+                None => network.detach(&uid).await,
+            };
+            detached.map_err(|e| format!("{e:#}"))
+        })
     }
 }
 
@@ -123,17 +154,26 @@ pub async fn follow(
     link: Link,
     (network, names, outside, pods): (Network, Names, Outside, Arc<Statics>),
     node: String,
-    ranges: Vec<Cidr>,
+    mut welcome: pb::Welcome,
+    routed: Routed,
 ) {
     let mut tables = link.tables();
-    let mut derived = Derived::new(node, names.empty.clone(), ranges);
-    let mut in_force = InForce::default();
+    let mut derived = Derived::new(node.clone(), names.empty.clone(), ranges(&welcome));
+    let mut in_force = InForce { routed, ..InForce::default() };
     let mut checks = super::health::Checks::default();
     let announced = watch::Sender::default();
     tokio::spawn(announce(network.clone(), announced.subscribe()));
     loop {
         let now = tables.borrow_and_update().clone();
         if now.desired.synced {
+            match follow_ranges(&link, &network, &mut welcome).await {
+                Ok(true) => {
+                    (derived, in_force.rules) =
+                        (Derived::new(node.clone(), names.empty.clone(), ranges(&welcome)), None)
+                }
+                Ok(false) => {}
+                Err(e) => tracing::warn!("the cluster's new ranges could not be taken up: {e:#}"),
+            }
             derived.follow(&now, &addresses(&link.servers()));
             // First what isolates a pod, then the pod. One of which nothing could be said gets no packet through until it is.
             let isolated = in_force.isolate(&network, &derived).await;
@@ -184,6 +224,7 @@ async fn announce(network: Network, mut wanted: watch::Receiver<BTreeSet<IpAddr>
 #[derive(Default)]
 struct InForce {
     peers: Option<Arc<Vec<Peer>>>,
+    routed: Routed,
     lacks_routes: bool,
     rules: Option<ServiceState>,
     policies: Option<Policies>,
@@ -213,6 +254,7 @@ impl InForce {
             {
                 tracing::warn!("routes to the other nodes could not be set, trying again: {e:#}");
             }
+            self.routed.send_if_modified(|before| before.replace(derived.peers.clone()) != *before);
             self.lacks_routes = routed.is_err();
             self.peers = routed.is_ok().then(|| derived.peers.clone());
         }

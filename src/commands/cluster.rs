@@ -120,6 +120,7 @@ impl Cluster {
             let mut argv =
                 words(&["agent", "--server", &first, "--node-name", &name, "--data-dir", &data, "--cgroup", &cgroup])?;
             argv.extend(families.addresses(host.address(&name)?).iter().map(|ip| format!("--node-ip={ip}")));
+            argv.push(format!("--overlay={}", overlay_in(dir)));
             // Memory and disk are this machine's, and whoever works at it has most of them.
             argv.extend(pressure::arguments(&PressureConfig::none()));
             argv.extend(shape.registries.arguments());
@@ -189,6 +190,16 @@ impl Cluster {
 /// A directory that had a cluster keeps its addresses: they are in its nodes' records.
 fn kept_subnet<T: std::str::FromStr>(dir: &Path) -> Option<T> {
     std::fs::read_to_string(dir.join("subnet")).ok()?.trim().parse().ok()
+}
+
+/// So it does its overlay: a cluster that encrypts must not come back without.
+pub fn overlay_in(dir: &Path) -> String {
+    std::fs::read_to_string(dir.join("overlay")).unwrap_or_else(|_| "auto".into())
+}
+
+pub fn keep_overlay(dir: &Path, overlay: &str) -> anyhow::Result<()> {
+    let kept = std::fs::create_dir_all(dir).and_then(|()| std::fs::write(dir.join("overlay"), overlay));
+    kept.with_context(|| format!("writing to {}", dir.display()))
 }
 
 fn words(words: &[&str]) -> anyhow::Result<Vec<String>> {

@@ -44,7 +44,7 @@ pub struct ServerArgs {
     /// A further name or address for the API's certificate
     #[arg(long)]
     tls_san: Vec<String>,
-    /// The range of pods' addresses: IPv4, IPv6, or one of each with a comma between
+    /// The ranges of pods' addresses, IPv4 or IPv6, with commas between; those of one family are used in turn, and more can be added later
     #[arg(long, default_value = "10.42.0.0/16")]
     cluster_cidr: String,
     /// The range of Services' addresses, in the same families

@@ -1,6 +1,6 @@
 //! `skiff up`, `down` and `status`: a local cluster to work with.
 
-use super::cluster::{Cluster, Shape, items, registry};
+use super::cluster::{Cluster, Shape, items, keep_overlay, overlay_in, registry};
 use super::default_dir;
 use crate::registries::PullArgs;
 use skiff_local::Host;
@@ -19,6 +19,9 @@ pub struct UpArgs {
     /// Which addresses nodes, pods and Services have; only IPv4 leads beyond this machine [default: ipv4]
     #[arg(long)]
     ip_family: Option<super::families::Families>,
+    /// How pods of other nodes are reached; wireguard encrypts [default: as the last time, or auto]
+    #[arg(long, value_parser = ["auto", "vxlan", "wireguard"])]
+    overlay: Option<String>,
     /// Where the cluster is kept
     #[arg(long, default_value_os_t = default_dir())]
     dir: PathBuf,
@@ -56,6 +59,11 @@ pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
     let cluster = match Cluster::open(&args.dir) {
         // It runs: what died is started again.
         Ok(cluster) => {
+            let has = overlay_in(&args.dir);
+            anyhow::ensure!(
+                args.overlay.is_none_or(|wanted| wanted == has),
+                "the cluster runs already, with --overlay {has}: for another, `skiff down` first (which removes its data)"
+            );
             for node in cluster.host.status()?.nodes.into_iter().filter(|n| n.pid.is_none()) {
                 cluster.host.restart(&node.name)?;
                 tell!("{} was not running; it is started again", node.name);
@@ -69,6 +77,7 @@ pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
             cluster
         }
         Err(_) => {
+            args.overlay.iter().try_for_each(|overlay| keep_overlay(&args.dir, overlay))?;
             let shape = Shape {
                 dir: args.dir.clone(),
                 servers: args.servers.max(1),

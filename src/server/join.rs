@@ -53,11 +53,12 @@ pub async fn prepare(options: &Options, files: &Files) -> anyhow::Result<Vec<Str
 /// Ranges are chosen once, when a cluster is founded; a clash would show much later, as connections that go nowhere.
 fn check_ranges(options: &Options) -> anyhow::Result<()> {
     let parse = |text: &str, option: &str| {
-        skiff_network::Cidr::of_each_family(text).map_err(|e| anyhow::anyhow!("{option} {text:?}: {e}"))
+        skiff_network::Cidr::list(text).map_err(|e| anyhow::anyhow!("{option} {text:?}: {e}"))
     };
     let pods = parse(&options.cluster_cidr, "--cluster-cidr")?;
     let services = parse(&options.service_cidr, "--service-cidr")?;
-    std::iter::zip(pods, services)
+    pods.iter()
+        .flat_map(|pods| services.iter().map(move |services| (*pods, *services)))
         .try_for_each(|(pods, services)| skiff_network::check_ranges(pods, services))
         .context("founding the cluster: give others with --cluster-cidr and --service-cidr")
 }

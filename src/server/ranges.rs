@@ -5,7 +5,7 @@ use skiff_network::Cidr;
 use skiff_reconcile::PodRange;
 use std::net::IpAddr;
 
-/// Each has one range for each family, in the same order.
+/// Services have one range for each family, pods one or more; the first of both are of the same.
 #[derive(Debug)]
 pub struct Ranges {
     pub pods: Vec<PodRange>,
@@ -15,9 +15,10 @@ pub struct Ranges {
 impl Ranges {
     /// `node_prefixes`: of a node's part, for IPv4 and for IPv6. `advertise`: this server's address.
     pub fn read(pods: &str, services: &str, node_prefixes: [u8; 2], advertise: IpAddr) -> anyhow::Result<Ranges> {
-        let pods = Cidr::of_each_family(pods).context("--cluster-cidr")?;
+        let pods = Cidr::list(pods).context("--cluster-cidr")?;
         let services = Cidr::of_each_family(services).context("--service-cidr")?;
-        let families = |all: &[Cidr]| all.iter().map(|range| range.base().is_ipv6()).collect::<Vec<_>>();
+        let families =
+            |all: &[Cidr]| (all[0].base().is_ipv6(), all.iter().all(|range| range.is_of_family(all[0].base())));
         ensure!(
             families(&pods) == families(&services),
             "--cluster-cidr and --service-cidr must have the same families, in the same order"
@@ -27,6 +28,13 @@ impl Ranges {
             "pods find the API in {}, and this server is at {advertise}: give --advertise an address of that family, or name the other family first",
             services[0]
         );
+        for (at, range) in pods.iter().enumerate() {
+            if let Some(other) = pods[..at].iter().chain(&services).find(|other| other.overlaps(range)) {
+                anyhow::bail!(
+                    "the ranges {range} and {other} overlap: give --cluster-cidr and --service-cidr ranges apart"
+                );
+            }
+        }
         let parted = |range: &Cidr| {
             let node_prefix = node_prefixes[usize::from(range.base().is_ipv6())];
             ensure!(
@@ -60,6 +68,8 @@ mod tests {
         check("fd42::/56", "fd43::/112", "fd31::1", "1 ranges");
         check("fd42::/56", "fd43::/112", "192.0.2.1", "--advertise");
         check("10.42.0.0/16,fd42::/56", "10.43.0.0/16", "192.0.2.1", "the same families");
+        check("10.42.0.0/16,fd42::/56,10.52.0.0/16", "10.43.0.0/16,fd43::/112", "192.0.2.1", "3 ranges");
+        check("10.42.0.0/16,10.42.128.0/17", "10.43.0.0/16", "192.0.2.1", "overlap");
         check("fd42::/80", "fd43::/112", "fd31::1", "no room");
         check("10.42.0.0/16", "10.43.0.0/31", "192.0.2.1", "8 to 30");
     }

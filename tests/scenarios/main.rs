@@ -50,6 +50,7 @@ mod streams;
 mod streams_protocols;
 mod through;
 mod verbs;
+mod wires;
 mod workloads;
 
 use libtest_mimic::{Arguments, Failed, Trial};
@@ -105,6 +106,8 @@ fn main() {
         alone("a_node_with_pods_and_devices_of_its_own_survives", node::all).with_ignored_flag(!busybox),
         alone("a_cluster_that_sealed_nothing_is_sealed_later", sealing::sealed_later),
         alone("families: dual_stack", families::dual).with_ignored_flag(!(busybox && kubectl)),
+        alone("wires: encrypted_extended_cut_and_by_plugins", wires::all)
+            .with_ignored_flag(!(busybox && wires::is_here())),
         alone("families: ipv6_alone", families::ipv6).with_ignored_flag(!(busybox && kubectl)),
         hurt("secrets_lie_sealed_and_their_keys_are_exchanged", sealing::rotation),
         alone("the_authority_is_exchanged_while_everything_runs", authority::rotation),

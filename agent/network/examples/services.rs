@@ -41,7 +41,7 @@ pub fn main() -> anyhow::Result<()> {
                 rules::ports(service, slices, &rules::Here::node("n1"), &Protected::default()),
             );
         }
-        let next = program.next(&state, [], cluster);
+        let next = program.next(&state, [], &[cluster]);
         let mut batch = Batch::new(Family::Ipv4, "measured");
         change(&mut batch, &program, &next);
         program = next;

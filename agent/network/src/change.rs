@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn a_change_costs_what_changed() {
-        let program = |state: &ServiceState| Program::default().next(state, [], "10.42.0.0/16".parse().unwrap());
+        let program = |state: &ServiceState| Program::default().next(state, [], &["10.42.0.0/16".parse().unwrap()]);
         let cost = |from: &Program, to: &Program| {
             let mut batch = Batch::new(Family::Ipv4, "t");
             change(&mut batch, from, to);

@@ -15,13 +15,25 @@ pub struct Config {
     pub ranges: Vec<Ranges>,
     /// The addresses by which other nodes reach this one, at most one of each family; devices here must hold them. The overlay runs between the first ones.
     pub node_ips: Vec<IpAddr>,
-    /// Bytes; none: the uplink's, less 50 (70 over IPv6) when the overlay encapsulates.
+    /// Bytes; none: the uplink's, less the overlay's headers.
     pub mtu: Option<u32>,
     /// The cluster DNS address, put on the node's loopback so that its pods' questions are answered here, without translation.
     pub dns_ip: Option<IpAddr>,
     /// Where the little that the kernel does not remember is kept.
     pub state_dir: PathBuf,
     pub overlay: Overlay,
+    /// The cluster's ranges of pods, of both families, beside those of which this node has its share.
+    pub further: Vec<Cidr>,
+    /// Pods' links are made by [`crate::cni`], and so are none that policies could be held at.
+    pub plugins: bool,
+}
+
+impl Config {
+    /// All pods' addresses in one family; never none.
+    pub(crate) fn cluster(&self, Ranges { cluster, .. }: Ranges) -> Vec<Cidr> {
+        let further = self.further.iter().filter(|range| **range != cluster && range.is_of_family(cluster.base()));
+        [cluster].into_iter().chain(further.copied()).collect()
+    }
 }
 
 /// The addresses of one family.
@@ -29,7 +41,7 @@ pub struct Config {
 pub struct Ranges {
     /// This node's share of the pod addresses: four of them at least.
     pub pods: Cidr,
-    /// All pods' addresses; traffic from a pod to anything outside it is masqueraded.
+    /// Of which that is a share; traffic from a pod to anything outside it and [`Config::further`] is masqueraded.
     pub cluster: Cidr,
     pub services: Cidr,
 }
@@ -60,6 +72,10 @@ pub enum Overlay {
     Direct,
     /// VXLAN always.
     Vxlan,
+    /// WireGuard always, and nothing beside it.
+    Wireguard,
+    /// Somebody else leads them there: a CNI plugin.
+    None,
 }
 
 /// Another node.
@@ -68,6 +84,8 @@ pub struct Peer {
     pub name: String,
     pub node_ips: Vec<IpAddr>,
     pub pod_cidrs: Vec<Cidr>,
+    /// Its public key for WireGuard, where it has shown one to be its own.
+    pub key: Option<skiff_netlink::wireguard::Key>,
 }
 
 /// What a service port speaks.

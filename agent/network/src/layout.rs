@@ -70,7 +70,7 @@ pub fn mark_bytes() -> [u8; 4] {
 }
 
 /// Makes the table with no services in it.
-pub fn base(batch: &mut Batch, ranges: &Ranges, node_ip: IpAddr) {
+pub fn base(batch: &mut Batch, ranges: &Ranges, cluster: &[Cidr], node_ip: IpAddr) {
     batch.add_table();
     let address = batch.family().address();
     batch.add_map(&verdicts(SERVICE_IPS, &[address, PROTOCOL, PORT]));
@@ -92,7 +92,7 @@ pub fn base(batch: &mut Batch, ranges: &Ranges, node_ip: IpAddr) {
     for name in [PREROUTING, "output"] {
         batch.add_rule(name, &[Expr::Verdict(Verdict::Jump(SERVICES.to_owned()))]);
     }
-    postrouting(batch, ranges, node_ip);
+    postrouting(batch, ranges, cluster, node_ip);
 }
 
 /// Policies let in by addresses: nobody may send by one that is not its own.
@@ -102,7 +102,7 @@ fn own_sources_only(batch: &mut Batch) {
         &[
             Expr::Load(Load::InputName, REG_1),
             Expr::Equal(REG_1, pods::DEVICES.as_bytes().to_vec()),
-            Expr::NotEqual(REG_1, peers::DEVICE.as_bytes().to_vec()),
+            Expr::NotEqual(REG_1, peers::DEVICES.as_bytes().to_vec()),
             Expr::Load(Load::Source, REG_BEHIND_NAME),
             Expr::NotInSet(OWN_SOURCES.to_owned(), REG_1),
             Expr::Verdict(Verdict::Drop),
@@ -155,7 +155,7 @@ fn services(batch: &mut Batch, service_cidr: Cidr) {
     }
 }
 
-fn postrouting(batch: &mut Batch, ranges: &Ranges, node_ip: IpAddr) {
+fn postrouting(batch: &mut Batch, ranges: &Ranges, cluster: &[Cidr], node_ip: IpAddr) {
     let behind = batch.family().behind(REG_1);
     batch.add_rule(
         POSTROUTING,
@@ -176,7 +176,7 @@ fn postrouting(batch: &mut Batch, ranges: &Ranges, node_ip: IpAddr) {
     rule.push(Expr::Masquerade);
     batch.add_rule(POSTROUTING, &rule);
     let mut rule = Expr::within(Load::Source, ranges.pods, true);
-    rule.extend(Expr::within(Load::Destination, ranges.cluster, false));
+    rule.extend(cluster.iter().flat_map(|range| Expr::within(Load::Destination, *range, false)));
     rule.push(Expr::Masquerade);
     batch.add_rule(POSTROUTING, &rule);
 }

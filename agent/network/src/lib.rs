@@ -5,6 +5,7 @@
 //! - [`program`] turns that into nftables chains and map elements, [`change`] two such values into the smallest batch between them. Pure.
 //! - [`policies`] holds pods to their NetworkPolicies, in a table of its own.
 //! - `stack` is all of that for one family of addresses: a node has one or two. [`probe`] tries the ways to other nodes.
+//! - [`encrypted`] is WireGuard between nodes; [`cni`] has plugins make pods' links.
 //! - [`lease`] hands out pod addresses; [`peers`] decides routes. Pure.
 //!
 //! How a packet goes: a pod has one /32 (or /128) address and a default route to a link-local gateway that is only a static neighbour entry; the node has a
@@ -13,7 +14,9 @@
 
 mod announce;
 pub mod change;
+pub mod cni;
 mod config;
+pub mod encrypted;
 mod host_ports;
 pub mod layout;
 pub mod lease;
@@ -25,6 +28,7 @@ pub mod policies;
 pub mod probe;
 pub mod program;
 mod ranges;
+mod routing;
 pub mod rules;
 mod stack;
 

@@ -1,6 +1,6 @@
 //! The node's network as one owner: its state and its kernel sockets behind one lock, each change made by a blocking task.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::net::IpAddr;
 use std::path::Path;
@@ -12,11 +12,13 @@ use skiff_netlink::route::{Address, Link, Route, Rt};
 use skiff_netlink::{Cidr, netns};
 
 use crate::announce::Announced;
-use crate::config::{Config, Overlay, Peer, Wishes};
-use crate::peers::{self, Uplink, Way};
+use crate::config::{Config, HostPort, Peer, Wishes};
+use crate::encrypted::{self, keys::Pair};
+use crate::peers::Uplink;
 use crate::pods::{self, PROTOCOL, Wire};
 use crate::policies::state::Policies;
-use crate::probe::{self, Passage, Trial};
+use crate::probe::{self, Passage};
+use crate::routing::Routing;
 use crate::rules::ServiceState;
 use crate::stack::{Attached, Stack, Wanted};
 use crate::{host_ports, parameters, ranges};
@@ -49,8 +51,7 @@ struct Inner {
     stacks: Vec<Stack>,
     wanted: Wanted,
     announced: Announced,
-    peers: Vec<Peer>,
-    ways: BTreeMap<Cidr, Way>,
+    routing: Routing,
 }
 
 impl Network {
@@ -84,7 +85,51 @@ impl Network {
 
     /// Tells all other nodes there are; opens and closes only the ways that differ.
     pub async fn set_nodes(&self, peers: Vec<Peer>) -> Result<()> {
-        self.with(move |inner| inner.set_nodes(peers)).await
+        self.with(move |inner| inner.routing.set_nodes(&mut inner.rt, &inner.config, peers)).await
+    }
+
+    /// Tells the ranges that the cluster's pods have now. They hold for services from the next [`Network::set_services`] on.
+    pub async fn set_ranges(&self, all: Vec<Cidr>) -> Result<()> {
+        self.with(move |Inner { config, stacks, routing, namespace, .. }| {
+            config.further = all;
+            stacks.iter_mut().for_each(|stack| stack.follow_ranges(config));
+            if routing.encrypted.is_some() {
+                netns::inside_file(namespace, || encrypted::guard(config))?
+            } else {
+                Ok(())
+            }
+        })
+        .await
+    }
+
+    /// Gives the encrypted overlay this node's key.
+    pub async fn set_key(&self, pair: &Pair) -> Result<()> {
+        let private = pair.private();
+        self.with(move |inner| {
+            inner.routing.encrypted.as_mut().context("the overlay is not encrypted")?.set_key(private)
+        })
+        .await
+    }
+
+    /// Whether this process encrypts, because the kernel cannot.
+    pub async fn encrypts_itself(&self) -> Result<bool> {
+        self.with(|inner| Ok(matches!(inner.routing.encrypted, Some(encrypted::Encrypted::Userspace(_))))).await
+    }
+
+    /// Takes in a pod whose link a plugin made, so that it meets itself by a Service and has these ports.
+    pub(crate) async fn adopt(&self, uid: &str, ips: Vec<IpAddr>, host_ports: Vec<HostPort>) -> Result<()> {
+        let (uid, some_ports) = (uid.to_owned(), !host_ports.is_empty());
+        self.with(move |inner| {
+            inner.wanted.pods.insert(uid.clone(), Attached { ips: ips.clone(), device: 0, is_open: true, host_ports });
+            inner.stacks.iter_mut().try_for_each(|stack| stack.follow_pod(&uid, &ips, &inner.wanted))?;
+            // Rules that an earlier process left stay until the services are known.
+            if some_ports && inner.stacks.iter().all(Stack::is_programmed) {
+                inner.reprogram().map(drop)
+            } else {
+                Ok(())
+            }
+        })
+        .await
     }
 
     /// Holds the pods of this node to these policies: those that are attached, and others from their first packet on. Connections that are established go on.
@@ -119,8 +164,31 @@ impl Network {
 
     /// Tries the way to each other node's pods; it takes some seconds where something does not pass.
     pub async fn probe(&self) -> Result<Vec<Passage>> {
-        let (namespace, trials) = self.with(|inner| Ok((inner.namespace.try_clone()?, inner.trials()))).await?;
+        let (namespace, trials) = self
+            .with(|inner| Ok((inner.namespace.try_clone()?, inner.routing.trials(&inner.config, |_| true))))
+            .await?;
         Ok(tokio::task::spawn_blocking(move || netns::inside_file(&namespace, || probe::all(&trials))).await??)
+    }
+
+    /// The same for one node, after finding how large a packet its ways carry and holding them to that.
+    pub async fn survey(&self, node: String) -> Result<Vec<Passage>> {
+        let chosen = move |inner: &mut Inner| {
+            Ok((inner.namespace.try_clone()?, inner.routing.trials(&inner.config, |name| name == node)))
+        };
+        let (namespace, trials) = self.with(chosen).await?;
+        let inner = self.inner.clone();
+        let one = move |mut trial: probe::Trial| {
+            if let Some(mtu) = probe::path_mtu(&trial) {
+                trial.mtu = mtu;
+                let Inner { routing, rt, config, .. } = &mut *inner.lock().unwrap_or_else(PoisonError::into_inner);
+                routing.set_mtu(rt, config, &trial)?;
+            }
+            anyhow::Ok(probe::one(&trial))
+        };
+        tokio::task::spawn_blocking(move || {
+            netns::inside_file(&namespace, || trials.into_iter().map(one).collect::<Result<_>>())
+        })
+        .await??
     }
 
     /// Removes everything: pods' wires, routes, the overlay, the rules.
@@ -143,7 +211,9 @@ impl Inner {
         );
         let mut rt = Rt::open()?;
         let (links, addresses, routes) = (rt.links()?, rt.addresses()?, rt.routes()?);
-        config.ranges.iter().try_for_each(|ranges| ranges::check_node(*ranges, &routes))?;
+        // Plugins have routes of their own among the pods' addresses.
+        let foreign = if config.plugins { &[] } else { &routes[..] };
+        config.ranges.iter().try_for_each(|ranges| ranges::check_node(*ranges, foreign))?;
         let loopback = rt.link("lo")?.context("there is no loopback device")?.index;
         rt.set_up(loopback)?;
         let mut inner = Inner {
@@ -154,8 +224,7 @@ impl Inner {
             stacks: config.ranges.iter().map(|ranges| Stack::open(*ranges, &config)).collect::<Result<_>>()?,
             wanted: Wanted::default(),
             announced: Announced::default(),
-            peers: Vec::new(),
-            ways: BTreeMap::new(),
+            routing: Routing::default(),
             config,
         };
         // An earlier version did not.
@@ -164,7 +233,7 @@ impl Inner {
             .filter(|link| pods::labelled(link).is_some())
             .try_for_each(|link| pods::hear_no_router(&link.name))?;
         inner.adopt_pods(&links, &routes);
-        inner.adopt_ways(&routes)?;
+        inner.routing = Routing::start(&mut inner.rt, &inner.config, &inner.uplinks)?;
         for stack in &mut inner.stacks {
             parameters::forward(stack.family, &links)?;
             let uplink = inner.uplinks.iter().find(|uplink| stack.family.has(uplink.subnet.base()));
@@ -191,21 +260,6 @@ impl Inner {
         }
     }
 
-    fn adopt_ways(&mut self, routes: &[Route]) -> Result<()> {
-        let tunnel = self.rt.link(peers::DEVICE)?.map(|link| link.index);
-        // Behind which machine a tunnel ends is not in the route; an unknown one is replaced by the first list of nodes.
-        let unknown = Cidr::around(self.config.node_ips[0], 0).base();
-        for route in routes.iter().filter(|route| route.protocol == PROTOCOL) {
-            let (Some(via), Some(device)) = (route.via, route.device) else { continue };
-            let way = match Some(device) == tunnel {
-                true => Way::Tunnel { node_ip: unknown, mac: peers::tunnel_mac(route.to) },
-                false => Way::Direct { node_ip: via, device },
-            };
-            self.ways.insert(route.to, way);
-        }
-        Ok(())
-    }
-
     fn attach(&mut self, uid: &str, path: &Path, wishes: Wishes) -> Result<Vec<IpAddr>> {
         let namespace = netns::open(path)?;
         if let Some(pod) = self.wanted.pods.get_mut(uid) {
@@ -220,8 +274,14 @@ impl Inner {
             self.detach(uid)?;
         }
         let ips = self.take()?;
-        let wire =
-            Wire { uid, node: &self.namespace, pod: &namespace, ips: &ips, mtu: self.pod_mtu(), wishes: &wishes };
+        let wire = Wire {
+            uid,
+            node: &self.namespace,
+            pod: &namespace,
+            ips: &ips,
+            mtu: self.routing.pod_mtu(&self.config),
+            wishes: &wishes,
+        };
         let connected = pods::connect(&mut self.rt, &wire);
         let device = connected.inspect_err(|_| self.free(&ips)).with_context(|| format!("attach pod {uid}"))?;
         let some_ports = !wishes.host_ports.is_empty();
@@ -252,7 +312,9 @@ impl Inner {
     fn detach(&mut self, uid: &str) -> Result<()> {
         let Some(pod) = self.wanted.pods.get(uid) else { return Ok(()) };
         let (ips, some_ports) = (pod.ips.clone(), !pod.host_ports.is_empty());
-        self.rt.delete_link(pod.device)?;
+        if pod.device != 0 {
+            self.rt.delete_link(pod.device)?;
+        }
         self.wanted.pods.remove(uid);
         self.free(&ips);
         self.stacks.iter_mut().try_for_each(|stack| stack.follow_pod(uid, &ips, &self.wanted))?;
@@ -291,47 +353,6 @@ impl Inner {
         }
     }
 
-    fn set_nodes(&mut self, peers: Vec<Peer>) -> Result<()> {
-        let wanted = peers::ways(&self.config, &self.uplinks, &peers);
-        self.peers = peers;
-        let tunnel = if wanted.values().any(|way| matches!(way, Way::Tunnel { .. })) {
-            let mtu = self.uplinks[0].mtu.saturating_sub(peers::overhead_bytes(&self.config));
-            peers::tunnel_device(&mut self.rt, &self.config, mtu)?
-        } else {
-            self.rt.link(peers::DEVICE)?.map_or(0, |link| link.index)
-        };
-        // A way that changes is replaced, not closed first: no packet finds none.
-        let stale: Vec<_> =
-            self.ways.iter().filter(|(to, _)| !wanted.contains_key(to)).map(|(to, way)| (*to, *way)).collect();
-        for (to, way) in stale {
-            peers::close(&mut self.rt, tunnel, to, way)?;
-            self.ways.remove(&to);
-            // The other family's way to that node has lost what the two shared.
-            self.ways.retain(|to, other| *other != way || !wanted.contains_key(to));
-        }
-        // What one node says of itself must not cost the ways to the others.
-        let mut outcome = Ok(());
-        for (to, way) in wanted {
-            if self.ways.get(&to) != Some(&way) {
-                match peers::open(&mut self.rt, &self.config, tunnel, to, way) {
-                    Ok(()) => drop(self.ways.insert(to, way)),
-                    failed => outcome = failed.with_context(|| format!("open the way to {to}")),
-                }
-            }
-        }
-        outcome
-    }
-
-    fn trials(&self) -> Vec<Trial> {
-        let (all, mtu) =
-            (self.peers.iter().flat_map(|peer| peer.pod_cidrs.iter().map(move |to| (peer, *to))), self.pod_mtu());
-        let trial = |(peer, to): (&Peer, Cidr)| {
-            let (from, way) = (peers::own_pods(&self.config, to)?, self.ways.get(&to).copied());
-            Some(Trial { node: peer.name.clone(), from, to, way, mtu })
-        };
-        all.filter(|(peer, _)| peer.name != self.config.node).filter_map(trial).collect()
-    }
-
     /// True when endpoints went away, or may have.
     fn set_services(&mut self, state: ServiceState) -> Result<bool> {
         self.wanted.services = state;
@@ -348,25 +369,14 @@ impl Inner {
         self.reprogram().map(drop)
     }
 
-    fn pod_mtu(&self) -> u32 {
-        let wraps =
-            self.config.overlay == Overlay::Vxlan || self.ways.values().any(|way| matches!(way, Way::Tunnel { .. }));
-        let room = if wraps { peers::overhead_bytes(&self.config) } else { 0 };
-        let narrowest = self.uplinks.iter().map(|uplink| uplink.mtu).min().unwrap_or_default();
-        self.config.mtu.unwrap_or(narrowest.saturating_sub(room))
-    }
-
     fn teardown(&mut self) -> Result<()> {
-        for pod in std::mem::take(&mut self.wanted).pods.into_values() {
+        for pod in std::mem::take(&mut self.wanted).pods.into_values().filter(|pod| pod.device != 0) {
             self.rt.delete_link(pod.device)?;
         }
-        if let Some(link) = self.rt.link(peers::DEVICE)? {
-            self.rt.delete_link(link.index)?;
-        }
+        netns::inside_file(&self.namespace, || self.routing.end(&mut self.rt))??;
         for route in self.rt.routes()?.iter().filter(|route| route.protocol == PROTOCOL) {
             self.rt.delete_route(route)?;
         }
-        self.ways.clear();
         self.stacks.iter_mut().try_for_each(|stack| stack.end(&mut self.rt, self.loopback))?;
         host_ports::remove(&self.config.state_dir)
     }

@@ -3,20 +3,24 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use sha2::{Digest as _, Sha256};
 use skiff_netlink::route::{Address, Mac, Route, Rt};
-use skiff_netlink::{Cidr, Result};
+use skiff_netlink::{Cidr, Result, octets};
 
 use crate::config::{Config, Overlay, Peer};
-use crate::pods::{PROTOCOL, folded};
+use crate::pods::PROTOCOL;
 
+/// How the names of overlays' devices begin.
+pub const DEVICES: &str = "skiff.";
 /// The overlay's device, VXLAN network and UDP port (IANA's, RFC 7348).
 pub const DEVICE: &str = "skiff.vx";
 const NETWORK_ID: u32 = 0x5f;
 pub const UDP_PORT: u16 = 4789;
 
-/// What VXLAN adds to a packet: Ethernet, IP, UDP and its own header.
+/// What the overlay adds to a packet: IP and UDP, then WireGuard's header and tag, or VXLAN's header and Ethernet.
 pub fn overhead_bytes(config: &Config) -> u32 {
-    if config.node_ips.first().is_some_and(IpAddr::is_ipv6) { 70 } else { 50 }
+    let outer = if config.node_ips.first().is_some_and(IpAddr::is_ipv6) { 48 } else { 28 };
+    outer + if config.overlay == Overlay::Wireguard { 32 } else { 22 }
 }
 
 /// Where one of this node's addresses is.
@@ -32,6 +36,15 @@ pub struct Uplink {
 pub enum Way {
     Direct { node_ip: IpAddr, device: u32 },
     Tunnel { node_ip: IpAddr, mac: Mac },
+    Encrypted { node_ip: IpAddr },
+}
+
+impl Way {
+    /// The machine at its end.
+    pub fn node_ip(self) -> IpAddr {
+        let (Way::Direct { node_ip, .. } | Way::Tunnel { node_ip, .. } | Way::Encrypted { node_ip }) = self;
+        node_ip
+    }
 }
 
 /// The ways there should be, by the range of pods they lead to. This node itself, ranges that overlap its own, and families that it has not are left out.
@@ -55,7 +68,11 @@ fn way(overlay: Overlay, uplinks: &[Uplink], peer: &Peer, to: Cidr) -> Option<Wa
     }
     // Each node's overlay listens in its first family only.
     let node_ip = address(uplinks.first()?).filter(|ip| peer.node_ips.first() == Some(ip))?;
-    Some(Way::Tunnel { node_ip, mac: tunnel_mac(*peer.pod_cidrs.first()?) })
+    match overlay {
+        Overlay::None => None,
+        Overlay::Wireguard => Some(Way::Encrypted { node_ip }),
+        _ => Some(Way::Tunnel { node_ip, mac: tunnel_mac(*peer.pod_cidrs.first()?) }),
+    }
 }
 
 /// This node's pods of the same family as others.
@@ -65,16 +82,31 @@ pub(crate) fn own_pods(config: &Config, others: Cidr) -> Option<Cidr> {
 
 /// The link-layer address of a node's overlay device follows from its first range of pods, so that nobody has to ask.
 pub fn tunnel_mac(pod_cidr: Cidr) -> Mac {
-    let [a, b, c, d] = folded(pod_cidr.base());
-    [0x0e, 0x5c, a, b, c, d]
+    let mut mac = [0x0e, 0x5c, 0, 0, 0, 0];
+    match pod_cidr.base() {
+        IpAddr::V4(base) => mac[2..].copy_from_slice(&base.octets()),
+        // Parts of several ranges may differ in any of their bits.
+        base => mac[1..].copy_from_slice(&Sha256::digest(octets(base))[..5]),
+    }
+    mac
 }
 
 /// Makes the overlay's device, or finds it.
 pub fn tunnel_device(rt: &mut Rt, config: &Config, mtu: u32) -> Result<u32> {
-    if let (None, [local, ..], [first, ..]) = (rt.link(DEVICE)?, &config.node_ips[..], &config.ranges[..]) {
-        rt.add_vxlan(DEVICE, NETWORK_ID, UDP_PORT, *local, tunnel_mac(first.pods), mtu)?;
+    if let ([local, ..], [first, ..]) = (&config.node_ips[..], &config.ranges[..]) {
+        let (found, mac) = (rt.link(DEVICE)?, tunnel_mac(first.pods));
+        if found.as_ref().is_none_or(|link| link.mac != Some(mac)) {
+            found.map_or(Ok(()), |link| rt.delete_link(link.index))?;
+            rt.add_vxlan(DEVICE, NETWORK_ID, UDP_PORT, *local, mac, mtu)?;
+        }
     }
-    let index = rt.link(DEVICE)?.map(|link| link.index).unwrap_or_default();
+    bring_up(rt, config, DEVICE, mtu)
+}
+
+/// Gives an overlay's device the addresses by which the node itself speaks to others' pods.
+pub(crate) fn bring_up(rt: &mut Rt, config: &Config, device: &str, mtu: u32) -> Result<u32> {
+    let index = rt.link(device)?.map(|link| link.index).unwrap_or_default();
+    rt.set_mtu(index, mtu)?;
     rt.set_up(index)?;
     for ranges in &config.ranges {
         rt.add_address(Address::host(index, ranges.pods.base(), libc::RT_SCOPE_UNIVERSE))?;
@@ -84,25 +116,28 @@ pub fn tunnel_device(rt: &mut Rt, config: &Config, mtu: u32) -> Result<u32> {
 
 /// What the other end of the overlay is called: only a neighbour entry knows it. IPv6 takes nothing but a link-local address on trust.
 fn gateway(to: Cidr) -> IpAddr {
-    let link_local = 0xfe80 << 112 | 1 << 32 | u128::from(u32::from_be_bytes(folded(to.base())));
+    let link_local: u128 = 0xfe80 << 112 | tunnel_mac(to).into_iter().fold(0, |all, byte| all << 8 | u128::from(byte));
     if to.base().is_ipv4() { to.base() } else { IpAddr::V6(link_local.into()) }
 }
 
 fn route(tunnel: u32, to: Cidr, way: Way) -> Route {
     match way {
         Way::Direct { node_ip, device } => Route { via: Some(node_ip), ..Route::direct(to, device, PROTOCOL) },
+        Way::Encrypted { .. } => Route::direct(to, tunnel, PROTOCOL),
         Way::Tunnel { .. } => {
             Route { via: Some(gateway(to)), onlink: to.base().is_ipv4(), ..Route::direct(to, tunnel, PROTOCOL) }
         }
     }
 }
 
-/// Opens a way, in place of any other to that range. `tunnel`: the overlay's device.
-pub fn open(rt: &mut Rt, config: &Config, tunnel: u32, to: Cidr, way: Way) -> Result<()> {
-    let mut route = route(tunnel, to, way);
+/// Opens a way, in place of any other to that range. `tunnel`: the overlay's device. Who sends more than `mtu` is told so by this node.
+pub fn open(rt: &mut Rt, config: &Config, tunnel: u32, to: Cidr, way: Way, mtu: Option<u32>) -> Result<()> {
+    let mut route = Route { mtu, ..route(tunnel, to, way) };
     if let Way::Tunnel { node_ip, mac } = way {
         rt.add_forwarding(tunnel, mac, node_ip)?;
         rt.add_neighbour(tunnel, gateway(to), mac)?;
+    }
+    if !matches!(way, Way::Direct { .. }) {
         route.source = own_pods(config, to).map(|own| own.base());
     }
     rt.add_route(&route)
@@ -136,13 +171,24 @@ mod tests {
                 services: pods,
             });
             let (node, ranges, state_dir) = ("a1".into(), ranges.collect(), "/nowhere".into());
-            let config = Config { node, ranges, node_ips: ips(own), mtu: None, dns_ip: None, state_dir, overlay };
+            let config = Config {
+                node,
+                ranges,
+                node_ips: ips(own),
+                mtu: None,
+                dns_ip: None,
+                state_dir,
+                overlay,
+                further: vec![],
+                plugins: false,
+            };
             let uplinks: Vec<_> =
                 ips(own).iter().map(|ip| Uplink { device: 2, subnet: Cidr::around(*ip, 24), mtu: 1500 }).collect();
-            let peer = Peer { name: "a2".into(), node_ips: ips(node_ips), pod_cidrs: cidrs(pod_cidrs) };
+            let peer = Peer { name: "a2".into(), node_ips: ips(node_ips), pod_cidrs: cidrs(pod_cidrs), key: None };
             let word = |way| match way {
                 Way::Direct { node_ip, .. } => format!("by {node_ip}"),
                 Way::Tunnel { node_ip, .. } => format!("tunnel to {node_ip}"),
+                Way::Encrypted { node_ip } => format!("encrypted to {node_ip}"),
             };
             assert_eq!(ways(&config, &uplinks, &[peer]).into_values().map(word).collect::<Vec<_>>().join(", "), expect);
         };
@@ -153,6 +199,9 @@ mod tests {
         check(Overlay::Auto, own, ("172.31.0.2,fd31::2", both), "by 172.31.0.2, by fd31::2");
         check(Overlay::Auto, own, ("172.31.0.2", both), "by 172.31.0.2, tunnel to 172.31.0.2");
         check(Overlay::Auto, "fd31::1", ("fd99::2,172.31.0.2", both), "tunnel to fd99::2, tunnel to fd99::2");
+        check(Overlay::Wireguard, own, ("172.31.0.2", four), "encrypted to 172.31.0.2");
+        check(Overlay::None, own, ("172.31.0.2", four), "");
+        assert_ne!(tunnel_mac(cidrs("fd00:42:0:1::/64")[0]), tunnel_mac(cidrs("fd00:43::/64")[0]));
         // Another family first; this node's own address; its own pods.
         check(Overlay::Auto, "fd31::1", ("172.31.0.2,fd99::2", both), "");
         check(Overlay::Auto, own, ("172.31.0.1", four), "");

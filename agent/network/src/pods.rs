@@ -15,7 +15,7 @@ pub const PROTOCOL: u8 = 83;
 const NODE_MAC: Mac = [0x0e, 0x5c, 0x1f, 0xf0, 0x00, 0x01];
 /// How the names of the node's ends begin.
 pub const DEVICES: &str = "sk";
-const INSIDE: &str = "eth0";
+pub const INSIDE: &str = "eth0";
 const LABEL: &str = "skiff-pod";
 
 /// The name of the node's end: within the 15 bytes a device name may have.

@@ -134,19 +134,19 @@ fn uncount<K: Ord + Clone>(counts: &mut OrdMap<K, usize>, key: K) {
 }
 
 impl Program {
-    /// The program for these services, and for the host ports of this node's pods, that follows on this one. It is for the family of `cluster_cidr`.
+    /// The program for these services, and for the host ports of this node's pods, that follows on this one. It is for the family of `cluster`, the pods' ranges.
     pub fn next<'a>(
         &self,
         services: &ServiceState,
         hosts: impl IntoIterator<Item = (IpAddr, &'a [HostPort])>,
-        cluster_cidr: Cidr,
+        cluster: &[Cidr],
     ) -> Program {
         let mut next = Program { services: services.clone(), ..self.clone() };
         for (key, port) in self.services.differences(services) {
-            let port = port.and_then(|port| port.of_family(Family::of(cluster_cidr.base())));
+            let port = port.and_then(|port| port.of_family(Family::of(cluster.first()?.base())));
             let port = port.as_ref();
             next.put(ChainId::Inside(key.clone()), port.map(|port| inside(key, port)));
-            next.put(ChainId::Outside(key.clone()), port.and_then(|port| outside(key, port, cluster_cidr)));
+            next.put(ChainId::Outside(key.clone()), port.and_then(|port| outside(key, port, cluster)));
             next.put(ChainId::Guarded(key.clone()), port.and_then(|port| guarded(key, port)));
         }
         let hosts = host_chains(hosts);
@@ -211,15 +211,19 @@ fn inside(key: &PortKey, port: &ServicePort) -> Body {
 }
 
 /// None for a port that is not to be had from outside.
-fn outside(key: &PortKey, port: &ServicePort, cluster_cidr: Cidr) -> Option<Body> {
+fn outside(key: &PortKey, port: &ServicePort, cluster: &[Cidr]) -> Option<Body> {
     let open = port.balancer_ips.iter().filter(|_| port.allowed.is_none());
     let external = port.external_ips.iter().chain(open);
     let external = external.map(|ip| (SERVICE_IPS, address_key(*ip, key.protocol, key.port)));
     let node_port = port.node_port.map(|number| (NODE_PORTS, port_key(key.protocol, number)));
     let elements: Vec<_> = external.chain(node_port).collect();
-    let first = if port.keep_client { Line::From(cluster_cidr, ChainId::Inside(key.clone())) } else { Line::Mark };
+    let from_pods = cluster.iter().map(|range| Line::From(*range, ChainId::Inside(key.clone())));
+    let mut lines = if port.keep_client { from_pods.collect() } else { vec![Line::Mark] };
     let is_wanted = !elements.is_empty() || !port.balancer_ips.is_empty();
-    is_wanted.then(|| Body { lines: vec![first, balance(key, &port.outside, port.sticky)], elements })
+    is_wanted.then(|| {
+        lines.push(balance(key, &port.outside, port.sticky));
+        Body { lines, elements }
+    })
 }
 
 /// None for a port to which everybody may come.
@@ -282,7 +286,7 @@ mod tests {
         for (key, port) in ports {
             state.insert(key, port);
         }
-        let program = Program::default().next(&state, [], "10.42.0.0/16".parse().unwrap());
+        let program = Program::default().next(&state, [], &["10.42.0.0/16".parse().unwrap()]);
         program.claims[&element].first().unwrap().to_string()
     }
 

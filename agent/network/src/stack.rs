@@ -7,7 +7,7 @@ use anyhow::Result;
 use skiff_netlink::nft::{Batch, Data, Family, Nft};
 use skiff_netlink::route::{Address, Route, Rt};
 use skiff_netlink::socket::Socket;
-use skiff_netlink::{conntrack, octets};
+use skiff_netlink::{Cidr, conntrack, octets};
 
 use crate::change::change;
 use crate::config::{Config, HostPort, Ranges, inner_address};
@@ -29,6 +29,7 @@ pub struct Wanted {
 #[derive(Debug)]
 pub struct Attached {
     pub ips: Vec<IpAddr>,
+    /// 0 where a plugin made the link.
     pub device: u32,
     /// Its rules are in force: what it sends is taken for its own, and what is for it is led there.
     pub is_open: bool,
@@ -39,6 +40,9 @@ pub struct Attached {
 #[derive(Debug)]
 pub struct Stack {
     pub ranges: Ranges,
+    /// All pods' ranges.
+    cluster: Vec<Cidr>,
+    plugins: bool,
     pub family: Family,
     pub pool: Pool,
     pub policies: Enforced,
@@ -58,6 +62,8 @@ impl Stack {
         let family = Family::of(ranges.pods.base());
         Ok(Stack {
             ranges,
+            cluster: config.cluster(ranges),
+            plugins: config.plugins,
             family,
             pool: Pool::new(ranges.pods),
             policies: Enforced::open(family)?,
@@ -73,15 +79,24 @@ impl Stack {
     pub fn begin(&mut self, rt: &mut Rt, loopback: u32, uplink: u32, wanted: &Wanted) -> Result<()> {
         self.addresses(loopback).try_for_each(|address| rt.add_address(address))?;
         // Pods here that are not there are refused at once rather than sent to the default gateway.
-        rt.add_route(&Route {
-            device: None,
-            kind: libc::RTN_UNREACHABLE,
-            ..Route::direct(self.ranges.pods, 0, PROTOCOL)
-        })?;
+        let absent =
+            Route { device: None, kind: libc::RTN_UNREACHABLE, ..Route::direct(self.ranges.pods, 0, PROTOCOL) };
+        // It would hide the route to a plugin's bridge.
+        if self.plugins { rt.delete_route(&absent) } else { rt.add_route(&absent) }?;
         // The node's own packets need a route before rules see them; none takes it. For IPv6, one to the loopback means "unreachable".
         let device = if self.family == Family::Ipv4 { loopback } else { uplink };
         rt.add_route(&Route { source: Some(self.node_ip), ..Route::direct(self.ranges.services, device, PROTOCOL) })?;
         if self.nft.has_table(self.family, TABLE)? { Ok(()) } else { self.rebuild(wanted) }
+    }
+
+    /// Whether the table is what this process made of it.
+    pub fn is_programmed(&self) -> bool {
+        self.programmed.is_some()
+    }
+
+    /// The next [`Stack::reprogram`] makes the table anew, for the ranges that pods have now.
+    pub fn follow_ranges(&mut self, config: &Config) {
+        (self.cluster, self.programmed) = (config.cluster(self.ranges), None);
     }
 
     /// Takes addresses and tables away.
@@ -111,7 +126,7 @@ impl Stack {
     }
 
     pub fn enforce_policies(&mut self, wanted: &Wanted) -> Result<()> {
-        let pods = self.pods(wanted).map(|(uid, ip, _)| (uid, ip));
+        let pods = self.pods(wanted).filter(|(.., pod)| pod.device != 0).map(|(uid, ip, _)| (uid, ip));
         self.policies.reach(pods)
     }
 
@@ -157,7 +172,8 @@ impl Stack {
         let Some(programmed) = &self.programmed else { return Ok(()) };
         let stale = |flow: &conntrack::Flow| {
             let at = Endpoint { ip: flow.reply.source, port: flow.reply.source_port };
-            let sent_there = flow.original.destination != at.ip && self.ranges.cluster.contains(at.ip);
+            let sent_there =
+                flow.original.destination != at.ip && self.cluster.iter().any(|range| range.contains(at.ip));
             sent_there && which(flow) && !programmed.leads_to(flow.original.protocol, at)
         };
         conntrack::delete(&mut self.conntrack, self.family, stale)?;
@@ -167,7 +183,7 @@ impl Stack {
     /// What the table should hold, as it follows on what it holds.
     fn program(&self, now: &Program, wanted: &Wanted) -> Program {
         let hosts = self.pods(wanted).map(|(_, ip, pod)| (ip, pod.host_ports.as_slice()));
-        now.next(&wanted.services, hosts, self.ranges.cluster)
+        now.next(&wanted.services, hosts, &self.cluster)
     }
 
     /// Commits a small change; when the kernel refuses, somebody else changed the table, and it is made again as a whole.
@@ -186,7 +202,7 @@ impl Stack {
         let mut batch = Batch::new(self.family, TABLE);
         batch.add_table();
         batch.delete_table();
-        layout::base(&mut batch, &self.ranges, self.node_ip);
+        layout::base(&mut batch, &self.ranges, &self.cluster, self.node_ip);
         let open = self.pods(wanted).filter(|(.., pod)| pod.is_open).flat_map(|(uid, ip, _)| keys(uid, ip));
         for (set, key) in open.chain(self.dns_ip.map(|ip| (OWN_ADDRESSES, octets(ip)))) {
             batch.add_elements(set, &[(key, Data::None)]);

@@ -17,6 +17,7 @@ mod renewals;
 mod service;
 mod session;
 mod usage;
+pub mod ways;
 
 pub use beats::{Beats, Detector, Hearing};
 pub use board::Board;

@@ -5,6 +5,7 @@ use crate::calls::Calls;
 use crate::node_api::NodeApiError;
 use crate::session::{self, Sessions};
 use crate::usage::Figures;
+use crate::ways;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
@@ -133,6 +134,16 @@ impl Fleet for FleetService {
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(receive))))
+    }
+
+    async fn witnesses(&self, request: Request<pb::NodeNames>) -> Result<Response<pb::NodeNames>, Status> {
+        node_of(&request)?;
+        let (mut asked, view) = (request.into_inner(), self.sessions.view.read());
+        asked.names.truncate(ways::SAMPLE);
+        asked
+            .names
+            .retain(|name| view.nodes.get(&skiff_view::Key::new("", name)).is_some_and(|node| ways::is_witness(node)));
+        Ok(Response::new(asked))
     }
 
     async fn calls(&self, request: Request<pb::Hello>) -> Result<Response<Self::CallsStream>, Status> {

@@ -54,6 +54,8 @@ struct Inner {
     ready: AtomicBool,
     /// Said of the node with its status.
     condition: Mutex<Option<Condition>>,
+    /// What its probes of other nodes found.
+    reach: Mutex<Option<Condition>>,
     /// What the node is short of.
     pressure: Mutex<Pressure>,
     /// As `status.images` of the Node; None until they were looked at.
@@ -115,6 +117,7 @@ impl Link {
             machine,
             ready: AtomicBool::new(false),
             condition: Mutex::default(),
+            reach: Mutex::default(),
             pressure: Mutex::default(),
             images: Mutex::default(),
             devices: Mutex::default(),
@@ -159,9 +162,26 @@ impl Link {
         }
         let mut answer = self.inner.welcome.subscribe();
         let welcome = answer.wait_for(Option::is_some).await?.clone().unwrap_or_default();
-        skiff_runtime::private::write(&path, &prost::Message::encode_to_vec(&welcome))?;
-        std::fs::File::open(&path)?.sync_all()?;
+        self.keep_welcome(&welcome)?;
         Ok(welcome)
+    }
+
+    /// The ranges of pods as the last server has told them, where `welcome` has others.
+    pub fn other_ranges(&self, welcome: &pb::Welcome) -> Option<String> {
+        self.inner
+            .welcome
+            .borrow()
+            .as_ref()
+            .map(|told| &told.cluster_cidr)
+            .filter(|told| **told != welcome.cluster_cidr)
+            .cloned()
+    }
+
+    /// What [`Link::welcome`] gives after a restart.
+    pub fn keep_welcome(&self, welcome: &pb::Welcome) -> std::io::Result<()> {
+        let path = self.inner.dir.join("welcome.pb");
+        skiff_runtime::private::write(&path, &prost::Message::encode_to_vec(welcome))?;
+        std::fs::File::open(&path)?.sync_all()
     }
 
     /// What the servers told.
@@ -181,7 +201,7 @@ impl Link {
 
     /// The node is wired up.
     pub fn ready(&self) {
-        self.inner.ready.store(true, Ordering::Release);
+        self.inner.ready.store(!self.inner.goes_down.load(Ordering::Acquire), Ordering::Release);
         self.tell_node_status();
     }
 
@@ -240,6 +260,16 @@ impl Link {
         }
     }
 
+    /// Says what the probes of other nodes found.
+    pub fn set_reach(&self, condition: Condition) {
+        *lock(&self.inner.reach) = Some(condition);
+        self.tell_node_status();
+    }
+
+    fn conditions(&self) -> Vec<Condition> {
+        [&self.inner.condition, &self.inner.reach].into_iter().filter_map(|one| lock(one).clone()).collect()
+    }
+
     /// Tells an event about the node.
     pub fn warn(&self, reason: &str, message: String) {
         let (uid, reason) = (self.inner.machine.name().into(), reason.into());
@@ -286,8 +316,8 @@ impl Link {
 
     fn tell_node_status(&self) {
         let ready = self.inner.ready.load(Ordering::Acquire);
-        let (pressure, more) = (*lock(&self.inner.pressure), lock(&self.inner.condition).clone());
-        let mut status = self.inner.machine.status(ready, pressure, more.as_ref());
+        let (pressure, more) = (*lock(&self.inner.pressure), self.conditions());
+        let mut status = self.inner.machine.status(ready, pressure, &more);
         self.complete(&mut status);
         self.tell(Up::NodeStatus(pb::NodeStatus { status_json: status.to_string().into() }));
     }
@@ -420,8 +450,8 @@ impl Link {
         let inner = &self.inner;
         let mut redial = inner.redial.subscribe();
         let (send, outgoing) = mpsc::channel(64);
-        let (pressure, more) = (*lock(&inner.pressure), lock(&inner.condition).clone());
-        let mut object = inner.machine.object(inner.ready.load(Ordering::Acquire), pressure, more.as_ref());
+        let (pressure, more) = (*lock(&inner.pressure), self.conditions());
+        let mut object = inner.machine.object(inner.ready.load(Ordering::Acquire), pressure, &more);
         self.complete(&mut object["status"]);
         let node = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         let all_behind = inner.behind.load(Ordering::Relaxed) >= 2 * self.servers().len();

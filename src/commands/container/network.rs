@@ -27,6 +27,8 @@ fn config(place: &Place) -> anyhow::Result<Config> {
         dns_ip: None,
         state_dir: dir,
         overlay: Overlay::Direct,
+        further: Vec::new(),
+        plugins: false,
     })
 }
 

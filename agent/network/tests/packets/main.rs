@@ -1,5 +1,6 @@
 //! Packets between pods, nodes and services, in namespaces that each test makes: two nodes joined by a wire, pods on each, a stranger outside.
 
+mod encrypted;
 mod families;
 mod nodes;
 mod policies;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use skiff_netlink::netns;
 use skiff_netlink::route::{Address, End, Rt};
+use skiff_network::encrypted::keys::{Pair, verified};
 use skiff_network::policies::state::{Isolation, Policies};
 use skiff_network::{Config, HostPort, Network, Overlay, Peer, Ranges, Wishes};
 
@@ -66,6 +67,39 @@ pub fn config(test: &str, n: u8, overlay: Overlay) -> Config {
         dns_ip: Some(IpAddr::from([10, 43, 0, 10])),
         state_dir: state_dir(test, n),
         overlay,
+        further: vec![],
+        plugins: false,
+    }
+}
+
+pub fn pair(n: u8) -> Pair {
+    Pair::of([n; 32]).unwrap()
+}
+
+/// Node `n` as the others know it.
+pub fn peer(machines: &str, pods: &str, n: u8) -> Peer {
+    Peer {
+        name: format!("n{n}"),
+        node_ips: node_ips(machines, n),
+        pod_cidrs: ranges(pods, n).iter().map(|ranges| ranges.pods).collect(),
+        key: verified(&pair(n).claim("n"), "n"),
+    }
+}
+
+/// Runs a line of the shell in a namespace.
+pub fn sh(namespace: &File, line: &str) -> String {
+    let run = || std::process::Command::new("sh").args(["-ec", line]).output().unwrap();
+    let output = netns::inside_file(namespace, run).unwrap();
+    assert!(output.status.success(), "{line}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Tries until it is so; each try takes its own time.
+pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+    let begun = std::time::Instant::now();
+    while !is_so() {
+        assert!(begun.elapsed() < Duration::from_secs(60), "still not: {what}");
+        std::thread::sleep(Duration::from_millis(20));
     }
 }
 
@@ -101,15 +135,11 @@ pub async fn of_families(test: &str, overlay: Overlay, machines: &str, pods: &st
         .unwrap();
         nodes.push(Node { namespace, network, ip, _state: StateDir(state_dir(test, n)) });
     }
-    let peers: Vec<_> = (1u8..=2)
-        .map(|n| Peer {
-            name: format!("n{n}"),
-            node_ips: node_ips(machines, n),
-            pod_cidrs: ranges(pods, n).iter().map(|ranges| ranges.pods).collect(),
-        })
-        .collect();
-    for node in &nodes {
-        node.network.set_nodes(peers.clone()).await.unwrap();
+    for (n, node) in (1u8..).zip(&nodes) {
+        if overlay == Overlay::Wireguard {
+            node.network.set_key(&pair(n)).await.unwrap();
+        }
+        node.network.set_nodes(vec![peer(machines, pods, 1), peer(machines, pods, 2)]).await.unwrap();
     }
     // A link that has just come up takes a moment to speak IPv6.
     let faults =

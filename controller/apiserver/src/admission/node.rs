@@ -131,6 +131,10 @@ fn node_write(node: &str, operation: Operation, name: &str, new: &Value, old: &V
             Some(format!("node {node:?} is not allowed to set the following labels: {labels}"))
         }
         Operation::Create => None,
+        // Before the leader has given it one, it could name another's, and be sent that one's packets.
+        _ if differs(&["spec", "podCIDR"]) || differs(&["spec", "podCIDRs"]) => {
+            Some(format!("node {node:?} is not allowed to set podCIDR"))
+        }
         _ if differs(&["spec", "taints"]) => Some(format!("node {node:?} is not allowed to modify taints")),
         _ if !labels.is_empty() => Some(format!("is not allowed to modify labels: {labels}")),
         _ if meta::owner_references(new) != meta::owner_references(old) => {
@@ -376,6 +380,8 @@ mod tests {
             with(json!({}), json!({"taints": [1]})),
             "node \"n1\" is not allowed to modify taints",
         );
+        let range = with(json!({}), json!({"podCIDRs": ["10.42.7.0/25"]}));
+        check(Operation::Update, "n1", range, plain(), "node \"n1\" is not allowed to set podCIDR");
         let modify = "is not allowed to modify labels: node-restriction.kubernetes.io/a";
         check(
             Operation::Update,

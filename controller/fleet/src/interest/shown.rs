@@ -1,5 +1,6 @@
 //! How objects look to agents: encoded once for all of them, and of other nodes only what changes the way to them.
 
+use crate::ways::{WIREGUARD_KEY, WIREGUARD_KEY_BYTES};
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::Ingress;
@@ -53,6 +54,10 @@ pub fn neighbour(identity: &Identity, node: &Node) -> Option<Arc<Encoded>> {
     }
     if let Some(hash) = node.metadata.annotations.as_ref().and_then(|all| all.get(KEY_HASH)) {
         part["metadata"]["annotations"] = json!({KEY_HASH: hash});
+    }
+    let key = node.metadata.annotations.as_ref().and_then(|all| all.get(WIREGUARD_KEY));
+    if let Some(key) = key.filter(|key| key.len() <= WIREGUARD_KEY_BYTES) {
+        part["metadata"]["annotations"][WIREGUARD_KEY] = json!(key);
     }
     Some(shown("nodes", identity, part.to_string().into()))
 }

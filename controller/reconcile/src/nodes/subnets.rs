@@ -1,4 +1,4 @@
-//! Each node's part of the pods' addresses. All are taken from one range, so one plan gives to every node that has none: two plans could give the same.
+//! Each node's part of the pods' addresses. All are taken from the same ranges, so one plan gives to every node that has none: two plans could give the same.
 
 use super::{TTL, event, name, resource};
 use crate::action::{Action, Context, Plan, PodRange};
@@ -37,7 +37,8 @@ impl Controller for Subnets {
         if bare.peek().is_none() || capacity(c) == 0 {
             return plan;
         }
-        let mut free: Vec<_> = c.settings.pod_ranges.iter().map(|range| free(*range, c.view).peekable()).collect();
+        let in_turn = |ranges: Vec<PodRange>| ranges.into_iter().flat_map(|range| free(range, c.view)).peekable();
+        let mut free: Vec<_> = families(c).map(in_turn).collect();
         for node in bare {
             let is_stuck = skiff_api::bug!("subnets_taken_at_once");
             let next: Option<Vec<_>> =
@@ -46,7 +47,7 @@ impl Controller for Subnets {
                 Some(cidrs) => give(node, &cidrs),
                 None => {
                     let message =
-                        "Every part of the cluster's pod range belongs to a node already; widen --cluster-cidr";
+                        "Every part of the cluster's pod ranges belongs to a node already; add one to --cluster-cidr";
                     event(node, true, "CIDRNotAvailable", message.into())
                 }
             });
@@ -61,7 +62,15 @@ fn of(node: &Node) -> Option<&str> {
 
 /// How many nodes the ranges are for; none where one is narrower than one part.
 fn capacity(c: &Context<'_>) -> u32 {
-    c.settings.pod_ranges.iter().map(parts).min().unwrap_or(0)
+    families(c).map(|ranges| ranges.iter().map(parts).fold(0, u32::saturating_add)).min().unwrap_or(0)
+}
+
+/// The ranges of each family, that of the first range first.
+fn families(c: &Context<'_>) -> impl Iterator<Item = Vec<PodRange>> + use<> {
+    let all = &c.settings.pod_ranges;
+    let (first, other): (Vec<PodRange>, _) =
+        all.iter().partition(|range| range.base.is_ipv4() == all[0].base.is_ipv4());
+    [first, other].into_iter().filter(|ranges| !ranges.is_empty())
 }
 
 fn parts(range: &PodRange) -> u32 {
@@ -157,6 +166,14 @@ mod tests {
         world.settings.pod_ranges.insert(0, PodRange { base: "fd42::".parse().unwrap(), prefix: 56, node_prefix: 64 });
         let line = r#"patch nodes b spec.podCIDR=fd42:0:0:1::/64 spec.podCIDRs=["fd42:0:0:1::/64","10.42.0.0/22"]"#;
         check("both", &world, &Subnets, "", &[line]);
+    }
+
+    #[test]
+    fn a_further_range_is_used_when_those_before_are_full() {
+        let mut world = World::of([node("a", Some("10.42.0.0/24")), node("b", None), node("c", None)]);
+        world.settings.pod_ranges = vec![PodRange::of([10, 42, 0, 0], 23), PodRange::of([10, 9, 0, 0], 16)];
+        let given = |name, part| format!(r#"patch nodes {name} spec.podCIDR={part} spec.podCIDRs=["{part}"]"#);
+        check("two ranges", &world, &Subnets, "", &[&given("b", "10.42.1.0/24"), &given("c", "10.9.0.0/24")]);
     }
 
     #[test]

@@ -1,0 +1,116 @@
+//! The key and the peers of a device of the kernel's WireGuard, by generic netlink (include/uapi/linux/wireguard.h).
+
+use std::net::SocketAddr;
+
+use crate::socket::Socket;
+use crate::wire::{self, Message};
+use crate::{Cidr, Result, octets};
+
+const VERSION: u8 = 1;
+const GET_DEVICE: u8 = 0;
+const SET_DEVICE: u8 = 1;
+const DEVICE_NAME: u16 = 2;
+const DEVICE_PRIVATE_KEY: u16 = 3;
+const DEVICE_PORT: u16 = 6;
+const DEVICE_PEERS: u16 = 8;
+const PEER_KEY: u16 = 1;
+const PEER_FLAGS: u16 = 3;
+const PEER_ENDPOINT: u16 = 4;
+const PEER_ALLOWED: u16 = 9;
+const REMOVE: u32 = 1;
+const REPLACE_ALLOWED: u32 = 2;
+const ALLOWED_FAMILY: u16 = 1;
+const ALLOWED_ADDRESS: u16 = 2;
+const ALLOWED_PREFIX: u16 = 3;
+
+/// Either half of a pair of Curve25519.
+pub type Key = [u8; 32];
+
+/// Where the holder of a key is, and which addresses it may send from and is sent to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Remote {
+    pub endpoint: SocketAddr,
+    pub allowed: Vec<Cidr>,
+}
+
+/// A device, by its name in the namespace in which this was opened.
+#[derive(Debug)]
+pub struct Wireguard {
+    socket: Socket,
+    family: u16,
+    device: &'static str,
+}
+
+impl Wireguard {
+    /// None where the kernel has no WireGuard; asking loads its module.
+    pub fn open(device: &'static str) -> Result<Option<Wireguard>> {
+        let (mut socket, mut family) = (Socket::generic()?, None);
+        let mut message = Message::new(libc::GENL_ID_CTRL as u16, 0);
+        message.raw(&[libc::CTRL_CMD_GETFAMILY as u8, VERSION]).text(libc::CTRL_ATTR_FAMILY_NAME as u16, "wireguard");
+        let id = |payload: &[u8]| wire::find(payload.get(4..)?, libc::CTRL_ATTR_FAMILY_ID as u16)?.try_into().ok();
+        match socket
+            .ask("ask the kernel for WireGuard", message, |payload| family = id(payload).map(u16::from_ne_bytes))
+        {
+            Err(error) if !error.is_gone() => Err(error),
+            _ => Ok(family.map(|family| Wireguard { socket, family, device })),
+        }
+    }
+
+    pub fn listen(&mut self, port: u16) -> Result<()> {
+        let mut message = self.message(SET_DEVICE);
+        message.attr(DEVICE_PORT, &port.to_ne_bytes());
+        self.socket.request(&format!("let {} listen at UDP port {port}", self.device), message)
+    }
+
+    /// The key that it has already changes nothing.
+    pub fn set_key(&mut self, private: &Key) -> Result<()> {
+        let mut message = self.message(SET_DEVICE);
+        message.attr(DEVICE_PRIVATE_KEY, private);
+        self.socket.request(&format!("give {} its key", self.device), message)
+    }
+
+    pub fn peers(&mut self) -> Result<Vec<Key>> {
+        let (message, mut keys) = (self.message(GET_DEVICE), Vec::new());
+        self.socket.dump(&format!("list the peers of {}", self.device), message, |_, payload| {
+            let peers = payload.get(4..).and_then(|all| wire::find(all, DEVICE_PEERS)).unwrap_or_default();
+            keys.extend(
+                wire::attributes(peers).filter_map(|(_, peer)| Key::try_from(wire::find(peer, PEER_KEY)?).ok()),
+            );
+        })?;
+        Ok(keys)
+    }
+
+    /// Adds or changes a peer, whose session goes on; None removes it.
+    pub fn set_peer(&mut self, key: &Key, remote: Option<&Remote>) -> Result<()> {
+        let mut message = self.message(SET_DEVICE);
+        message.nest(DEVICE_PEERS, |peers| {
+            peers.nest(0, |peer| {
+                peer.attr(PEER_KEY, key).number(PEER_FLAGS, if remote.is_some() { REPLACE_ALLOWED } else { REMOVE });
+                remote.into_iter().for_each(|remote| put_remote(peer, remote));
+            });
+        });
+        self.socket.request(&format!("change a peer of {}", self.device), message)
+    }
+
+    fn message(&self, command: u8) -> Message {
+        let mut message = Message::new(self.family, 0);
+        message.raw(&[command, VERSION]).text(DEVICE_NAME, self.device);
+        message
+    }
+}
+
+fn put_remote(peer: &mut Message, Remote { endpoint, allowed }: &Remote) {
+    let family = |ip| u16::from(wire::family(ip)).to_ne_bytes();
+    // struct sockaddr_in, or sockaddr_in6 with neither flow nor scope.
+    let (before, after): (&[u8], &[u8]) = if endpoint.is_ipv4() { (&[], &[0; 8]) } else { (&[0; 4], &[0; 4]) };
+    let (ip, port) = (endpoint.ip(), endpoint.port().to_be_bytes());
+    peer.attr(PEER_ENDPOINT, &[&family(ip)[..], &port, before, &octets(ip), after].concat());
+    peer.nest(PEER_ALLOWED, |all| {
+        for range in allowed {
+            all.nest(0, |one| {
+                one.attr(ALLOWED_FAMILY, &family(range.base())).address(ALLOWED_ADDRESS, range.base());
+                one.attr(ALLOWED_PREFIX, &[range.prefix()]);
+            });
+        }
+    });
+}
