@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, AsRawFd};
 
 use anyhow::{Context, Result, anyhow};
-use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft};
+use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1, Verdict};
 use skiff_netlink::route::{Address, End, Link, Route, Rt};
 use skiff_netlink::{Cidr, netns};
 
@@ -162,6 +162,13 @@ impl Switch {
         rule.extend(Expr::within(Load::Destination, self.subnet, false));
         rule.push(Expr::Masquerade);
         batch.add_rule("postrouting", &rule);
+        // A node that is probed by one of which it has not heard yet answers by its default route: that stays on this machine.
+        let hook = Hook { kind: Kind::Filter, number: 2, priority: 0, device: None, drop: false };
+        batch.add_chain(&Chain { name: "forward".into(), hook: Some(hook) });
+        let mut rule = vec![Expr::Load(Load::InputName, REG_1), Expr::Equal(REG_1, format!("{name}\0").into())];
+        rule.extend(Expr::within(Load::Source, self.subnet, false));
+        rule.push(Expr::Verdict(Verdict::Drop));
+        batch.add_rule("forward", &rule);
         nft.commit("masquerade the local cluster", batch)?;
         self.uplink = Some(nft);
         Ok(())

@@ -18,7 +18,11 @@ pub fn start(
     let records = link.dir().join("network/cni");
     let Some(programs) = options.network.cni_dir.clone() else {
         anyhow::ensure!(
-            std::fs::read_dir(&records).into_iter().flatten().next().is_none(),
+            std::fs::read_dir(&records)
+                .into_iter()
+                .flatten()
+                .flatten()
+                .all(|file| file.path().extension() != Some("json".as_ref())),
             "pods of this node have links that CNI plugins made (see {}): give --cni-dir again, and drain the node before leaving it out",
             records.display()
         );

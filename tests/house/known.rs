@@ -21,6 +21,8 @@ pub const ELSEWHERE: &[(&str, &[&str])] = &[
     ("api/src/admission/review.rs", &["patch"]),
     ("api/src/custom/conversion.rs", &["result.status", "result.message"]),
     ("src/commands/bench/api/webhook.rs", &["request.uid"]),
+    // What CNI plugins read and answer.
+    ("agent/network/src/cni/", &[]),
     // The claims of tokens.
     ("controller/apiserver/src/auth/authenticate.rs", &["jti"]),
     ("controller/apiserver/src/auth/oidc/", &[]),

@@ -44,7 +44,8 @@ pub fn all() -> anyhow::Result<()> {
     keys(&site).context("keys")?;
     newcomer(&site).context("a new node")?;
     cut_off(&site).context("a node that is cut off")?;
-    plugins(&site).context("CNI plugins")
+    plugins(&site).context("CNI plugins")?;
+    one_plugin(&site).context("one plugin, and no overlay")
 }
 
 fn keys(site: &Site<'_>) -> anyhow::Result<()> {
@@ -66,6 +67,15 @@ fn newcomer(site: &Site<'_>) -> anyhow::Result<()> {
     site.host.prepare("a3")?;
     site.cut("a3", "input")?;
     site.start("a3", "a1", &[&format!("--node-ip={}", site.host.address("a3")?), "--mtu=1300"])?;
+    // On a machine out of breath its witnesses may be lost for a moment, which rightly lets it in: then it comes anew.
+    for _ in 0..4 {
+        site.until("nodes/a3", |node| node["status"].to_string().contains("NoPeerAnswers"))?;
+        if std::fs::remove_file(site.local.dir.join("a3/agent/was-ready")).is_err() {
+            break;
+        }
+        site.host.restart("a3")?;
+        site.until("nodes/a3", |node| !node["status"].to_string().contains("NoPeerAnswers"))?;
+    }
     let node = site.stands("a3", "False", "NoPeerAnswers")?;
     ensure!(node["spec"]["podCIDR"] == "10.52.0.0/26" && node.to_string().contains("open UDP port 51830"), "{node}");
     site.sh("a3", "nft delete table cut")?;
@@ -109,7 +119,7 @@ fn plugins(site: &Site<'_>) -> anyhow::Result<()> {
     };
     let event = |words: &str| site.until("events", |all| all.to_string().contains(words));
     configure("absent")?;
-    site.start("a1", "a1", &["--overlay=vxlan"])?;
+    site.start("a1", "a1", &["--overlay=vxlan", "--no-peer-probes"])?;
     site.start(
         "a3",
         "a3",
@@ -137,6 +147,23 @@ fn plugins(site: &Site<'_>) -> anyhow::Result<()> {
         ensure!(!["10.52.0.", "tbf", "8099"].iter().any(|word| left.contains(word)), "{left}");
         Ok(true)
     })
+}
+
+/// Host ports are ours where no plugin takes them; a limit that none takes is refused.
+fn one_plugin(site: &Site<'_>) -> anyhow::Result<()> {
+    let ipam = json!({"type": "host-local", "dataDir": site.local.dir.join("cni"), "routes": [{"dst": "0.0.0.0/0"}]});
+    let alone = json!({"cniVersion": "0.3.1", "name": "alone", "type": "ptp", "capabilities": {"ipRanges": true}, "ipam": ipam});
+    site.local.file("cni/10.conf", alone.to_string())?;
+    site.start("a3", "a3", &["--overlay=none"])?;
+    site.pod("five", "a3")?;
+    site.until("events", |all| all.to_string().contains("no CNI plugin has that capability"))?;
+    site.patch("namespaces/default/pods/five", json!({"metadata": {"annotations": null}}))?;
+    site.answers("one", &format!("{}:8099", site.host.address("a3")?), &site.host.address("a1")?.to_string())?;
+    wait_until("no way is ours", || Ok(!site.sh("a3", "ip route")?.contains("10.42.")))?;
+    site.until("nodes/a1", |node| {
+        skiff::commands::cluster::is_ready(node) && !node["status"].to_string().contains("NetworkUnavailable")
+    })
+    .map(drop)
 }
 
 impl Site<'_> {

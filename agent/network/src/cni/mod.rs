@@ -29,6 +29,8 @@ use list::{List, Plugin};
 
 const CALL_WITHIN: Duration = Duration::from_secs(60);
 
+type Held = Arc<Mutex<Option<File>>>;
+
 pub struct Dirs {
     pub programs: PathBuf,
     /// Read for each new pod: it is often a pod that puts a configuration there.
@@ -42,7 +44,7 @@ pub struct Plugins {
     dirs: Dirs,
     ranges: Vec<Cidr>,
     /// By uid, one thing at a time. A pod's namespace is held so that DEL finds it after the pod's last process.
-    namespaces: Mutex<BTreeMap<String, Arc<Mutex<Option<File>>>>>,
+    namespaces: Mutex<BTreeMap<String, Held>>,
 }
 
 #[derive(Serialize, Deserialize)]
