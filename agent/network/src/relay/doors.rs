@@ -99,7 +99,7 @@ mod tests {
         };
         let (mut state, protocol) = (ServiceState::default(), Protocol::Tcp);
         state.insert(PortKey { namespace: "d".into(), service: "s".into(), protocol, port: 80 }, port);
-        let program = Program::default().next(&state, [], "10.42.0.0/16".parse().unwrap());
+        let program = Program::default().next(&state, [], &["10.42.0.0/16".parse().unwrap()]);
         let doors = Doors::of(program, ip("192.0.2.1"), Some(ip("10.43.0.10")));
         let check = |at: &str, client: &str, expect: Option<u16>| {
             let to = doors.choose(Door { protocol, at: at.parse().unwrap() }, ip(client), 7);
