@@ -22,6 +22,7 @@
 //! | [`fairness`] | which requests are answered at once, and which wait |
 //! | [`selector`], [`quantity`], [`cron`], [`expand`], [`meta`] | the small languages inside objects |
 //! | [`read`] | objects as types, of which nothing is refused |
+//! | [`devices`] | what a claim of devices has, and what a selector says of a device |
 //! | [`reads`] | what a pod reads of other objects |
 //! | [`ingress`] | which Ingresses and ports are the nodes' own |
 //! | [`network_policy`] | which pods a NetworkPolicy isolates, and who may reach them |
@@ -52,6 +53,7 @@ pub mod correlator;
 pub mod cron;
 pub mod custom;
 pub mod defaults;
+pub mod devices;
 mod events;
 pub mod expand;
 pub mod expression;

@@ -7,10 +7,13 @@ use skiff_api::{bug, kinds};
 use skiff_apiserver::{Client, DeleteOptions, PatchType, UserInfo};
 use skiff_manager::{Leading, supervise};
 use skiff_reconcile::EventNote;
-use skiff_scheduler::{Decision, Scheduler};
+use skiff_scheduler::{ClaimWrite, Decision, Scheduler};
 use skiff_view::{Change, Changes, Key, Resource};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Of pods that reserve one claim at the same time, one succeeds in each attempt. Who is left waits for another turn.
+const CLAIM_ATTEMPTS: usize = 32;
 
 /// See the module. It begins with everything that the view shows.
 pub struct Placer {
@@ -24,6 +27,7 @@ pub struct Placer {
 pub struct Placing {
     leading: Leading,
     client: Client,
+    claims: Vec<ClaimWrite>,
     pub decision: Decision,
 }
 
@@ -64,7 +68,12 @@ impl Placer {
         }
         let outside = self.leading.api.outside();
         let decisions = self.scheduler.place(elapsed, room, &mut || outside.random());
-        let placing = |decision| Placing { leading: self.leading.clone(), client: self.client.clone(), decision };
+        let placing = |decision| Placing {
+            claims: self.scheduler.claim_writes(&decision),
+            leading: self.leading.clone(),
+            client: self.client.clone(),
+            decision,
+        };
         decisions.into_iter().map(placing).collect()
     }
 
@@ -110,18 +119,18 @@ struct Heard {
 impl Placing {
     /// What `leading` is to write.
     pub fn new(leading: Leading, decision: Decision) -> Placing {
-        Placing { client: client(&leading), leading, decision }
+        Placing { client: client(&leading), leading, claims: Vec::new(), decision }
     }
 
     /// Writes the decision.
     pub async fn carry_out(self) -> Outcome {
-        let Placing { leading, client, decision } = self;
+        let Placing { leading, client, claims, decision } = self;
         let (Decision::Bind { pod, uid, .. }
         | Decision::Preempt { pod, uid, .. }
         | Decision::Unschedulable { pod, uid, .. }
         | Decision::Failed { pod, uid, .. }) = &decision;
         let (pod, uid) = (pod.clone(), uid.clone());
-        let done = supervise::caught_async("scheduler", &pod, write(&leading, &client, &decision)).await;
+        let done = supervise::caught_async("scheduler", &pod, write(&leading, &client, &decision, &claims)).await;
         let why = match done {
             Ok(Ok(())) => return Outcome::Done,
             Ok(Err(status)) => status.message,
@@ -193,9 +202,46 @@ async fn preempt(
     }
 }
 
-async fn write(leading: &Leading, client: &Client, decision: &Decision) -> Result<(), Status> {
+/// Reserves claims of devices for a pod, or lets go of them.
+async fn write_claims(client: &Client, (pod, uid): (&Key, &str), claims: &[ClaimWrite]) -> Result<(), Status> {
+    let pods = kinds::by_resource("", "v1", "pods").ok_or_else(|| Status::internal_error("no pods"))?;
+    let kind = kinds::by_resource("resource.k8s.io", "v1", "resourceclaims")
+        .ok_or_else(|| Status::internal_error("no claims"))?;
+    // A binding that got no answer may have been written all the same.
+    if !skiff_api::meta::str_at(&client.get(&pods, &pod.namespace, &pod.name).await?, &["spec", "nodeName"]).is_empty()
+    {
+        return Ok(());
+    }
+    for write in claims {
+        let Key { namespace, name } = &*write.claim.key;
+        for attempt in 1.. {
+            let now = client.get(&kind, namespace, name).await?;
+            let Some((below, patch)) = write.patch(&now, &pod.name, uid).map_err(Status::internal_error)? else {
+                break;
+            };
+            match client.patch(&kind, namespace, name, below, PatchType::Merge, &patch).await {
+                Err(status) if status.reason == "Conflict" && attempt < CLAIM_ATTEMPTS => {}
+                Err(status) => return Err(status),
+                Ok(_) => break,
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn write(leading: &Leading, client: &Client, decision: &Decision, claims: &[ClaimWrite]) -> Result<(), Status> {
     let note = match decision {
         Decision::Bind { pod, uid, node } => {
+            if !claims.is_empty()
+                && let Err(status) = Box::pin(write_claims(client, (pod, uid), claims)).await
+            {
+                let message = format!("reserving its devices: {}", status.message);
+                leading
+                    .events
+                    .record(client, &note(pod, uid, true, "FailedScheduling", message), "default-scheduler")
+                    .await;
+                return Err(status);
+            }
             client.bind(&pod.namespace, &pod.name, uid, node).await?;
             let message = format!("Successfully assigned {}/{} to {node}", pod.namespace, pod.name);
             note(pod, uid, false, "Scheduled", message)
@@ -210,6 +256,9 @@ async fn write(leading: &Leading, client: &Client, decision: &Decision) -> Resul
         }
         Decision::Unschedulable { pod, uid, message } => {
             say_why(leading, client, (pod, uid), message, None).await?;
+            if !claims.is_empty() {
+                Box::pin(write_claims(client, (pod, uid), claims)).await?;
+            }
             note(pod, uid, true, "FailedScheduling", message.clone())
         }
     };

@@ -31,7 +31,30 @@ pub(super) fn extension(env: &mut Env) -> Result<(), DeclarationError> {
         env.add_macro(two_names(name, 3, loops))?;
         env.add_macro(two_names(name, 4, loops))?;
     }
+    env.add_macro(Macro::receiver("bind", 3, |helper, target, args| {
+        if !target.as_ref().is_some_and(|target| matches!(&target.expr, Expr::Ident(name) if name == "cel")) {
+            return Ok(None);
+        }
+        let Ok([name, value, inside]) = <[IdedExpr; 3]>::try_from(std::mem::take(args)) else { return Ok(None) };
+        let name = named(helper, name)?;
+        Ok(Some(bound(helper, name, value, inside)))
+    }))?;
     Ok(())
+}
+
+/// `cel.bind(name, value, inside)`: a loop without a turn.
+fn bound(helper: &mut MacroExprHelper<'_>, name: String, value: IdedExpr, inside: IdedExpr) -> IdedExpr {
+    let over = ComprehensionExpr {
+        iter_range: helper.next_expr(Expr::List(ListExpr::new(Vec::new()))),
+        iter_var: "@none".into(),
+        iter_var2: None,
+        loop_cond: helper.next_expr(Expr::Literal(LiteralValue::Boolean(false.into()))),
+        loop_step: helper.next_expr(Expr::Ident(name.clone())),
+        accu_var: name,
+        accu_init: value,
+        result: inside,
+    };
+    helper.next_expr(Expr::Comprehension(Box::new(over)))
 }
 
 #[derive(Clone, Copy)]
@@ -146,21 +169,7 @@ impl Maker<'_, '_> {
         let mut inside = expression;
         for (at, name) in self.names.clone().into_iter().enumerate().rev() {
             let value = self.part(at);
-            let (range, never) = (
-                self.helper.next_expr(Expr::List(ListExpr::new(Vec::new()))),
-                self.literal(LiteralValue::Boolean(false.into())),
-            );
-            let step = self.ident(&name);
-            inside = self.helper.next_expr(Expr::Comprehension(Box::new(ComprehensionExpr {
-                iter_range: range,
-                iter_var: "@none".into(),
-                iter_var2: None,
-                accu_var: name,
-                accu_init: value,
-                loop_cond: never,
-                loop_step: step,
-                result: inside,
-            })));
+            inside = bound(self.helper, name, value, inside);
         }
         inside
     }

@@ -10,6 +10,7 @@
 mod budget;
 mod check;
 mod depth;
+mod devices;
 mod escape;
 mod estimate;
 mod forms;
@@ -23,6 +24,7 @@ mod written;
 
 pub(crate) use budget::{DEAR, SPENT, UNITS};
 pub(crate) use check::Names;
+pub use devices::DeviceSelectors;
 pub(crate) use forms::{Form, add_variable, of_webhook, of_write, problem};
 pub use library::{Authorizer, Check, Ruling, Subject};
 pub(crate) use library::{asker, resource_check};

@@ -6,6 +6,7 @@ use super::check::{Errors, Path, immutable, int, invalid_all, list, one_of_if_se
 use super::error::FieldError;
 use super::selectors::node_selector;
 use super::sources::driver_name;
+use crate::devices::USERS_MAX;
 use crate::meta::names;
 use serde_json::Value;
 use std::collections::HashSet;
@@ -127,6 +128,21 @@ fn devices(errs: &mut Errors, spec: &Value, at: &Path) {
 
 pub(crate) fn claim(errs: &mut Errors, object: &Value) {
     devices(errs, object.get("spec").unwrap_or(&Value::Null), &Path::new("spec"));
+}
+
+/// Devices are given and taken back, never exchanged under who uses them.
+pub(crate) fn claim_status(errs: &mut Errors, new: &Value, old: &Value) {
+    let (new, old, at) = (&new["status"], &old["status"], Path::new("status"));
+    let users = list(new, "reservedFor").len();
+    if users > USERS_MAX {
+        errs.push(FieldError::too_many(at.child("reservedFor"), users, USERS_MAX));
+    }
+    match (some(new, "allocation"), some(old, "allocation")) {
+        (None, _) if users > 0 => errs
+            .push(FieldError::forbidden(at.child("reservedFor"), "may not be specified when `allocated` is not set")),
+        (Some(_), Some(_)) => immutable(errs, new, old, "allocation", &at),
+        _ => {}
+    }
 }
 
 pub(crate) fn template(errs: &mut Errors, object: &Value) {

@@ -28,9 +28,6 @@ pub(crate) fn pod(found: &mut Vec<String>, spec: Option<&Value>, at: &str) {
         let unmounted = VOLUMES.iter().filter(|(source, _)| is_set(volume, source));
         found.extend(unmounted.map(|(source, text)| format!("{at}.volumes[{i}].{source}: {text}")));
     }
-    if !meta::list_at(spec, &["resourceClaims"]).is_empty() {
-        found.push(format!("{at}.resourceClaims: devices are not handed out yet"));
-    }
 }
 
 #[cfg(test)]
@@ -53,6 +50,16 @@ mod tests {
         check("networking.k8s.io", "networkpolicies", "", json!({}), &[]);
         check("", "services", "", json!({"spec": {"type": "ClusterIP"}}), &[]);
         check("", "services", "", json!({"spec": {"type": "LoadBalancer"}}), &[]);
+        check("", "persistentvolumes", "", json!({"spec": {"csi": {"driver": "d"}}}), &[]);
+        check("", "persistentvolumes", "", json!({"spec": {"iscsi": {}}}), &["cannot mount"]);
+        check("storage.k8s.io", "storageclasses", "", json!({"provisioner": "d"}), &[]);
+        check(
+            "resource.k8s.io",
+            "deviceclasses",
+            "",
+            json!({"spec": {"extendedResourceName": "a/b"}}),
+            &["claims only"],
+        );
         check("", "configmaps", "", json!({}), &[]);
         check("", "pods", "", json!({"spec": {"containers": [{"name": "c"}], "volumes": [{"emptyDir": {}}]}}), &[]);
         check("", "pods", "resize", json!({}), &[]);
@@ -61,7 +68,7 @@ mod tests {
             "volumes": [{"emptyDir": {"sizeLimit": "1Gi"}}, {"image": {}}, {"persistentVolumeClaim": {"claimName": "c"}}, {"iscsi": {}}],
             "containers": [{"resources": {"limits": {"ephemeral-storage": "1Gi"}}}], "resourceClaims": [{"name": "r"}],
         });
-        let expect = ["volumes[3].iscsi", "resourceClaims"];
+        let expect = ["volumes[3].iscsi"];
         check("", "pods", "", json!({"spec": spec}), &expect);
         check("apps", "deployments", "", json!({"spec": {"template": {"spec": spec}}}), &expect);
     }

@@ -32,6 +32,7 @@ pub fn account(controller: &str, action: &Action) -> &'static str {
         ("protection", "persistentvolumes") => "pv-protection-controller",
         ("protection", _) => "pvc-protection-controller",
         ("ephemeral", _) => "ephemeral-volume-controller",
+        ("claimtemplates" | "resourceclaims", _) => "resource-claim-controller",
         ("volumes", _) => "persistent-volume-binder",
         ("cronjob", _) => "cronjob-controller",
         ("autoscaler", _) => "horizontal-pod-autoscaler",

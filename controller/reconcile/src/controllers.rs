@@ -2,8 +2,8 @@
 
 use crate::controller::Controller;
 use crate::{
-    accounts, autoscaler, credentials, cronjob, daemonset, deployment, disruption, endpoints, ephemeral, events,
-    garbage, job,
+    accounts, autoscaler, credentials, cronjob, daemonset, deployment, devices, disruption, endpoints, ephemeral,
+    events, garbage, job,
 };
 use crate::{namespaces, nodes, outside, podgc, protection, quota, replicaset, roles, statefulset, tokens, volumes};
 
@@ -38,4 +38,6 @@ pub const CONTROLLERS: &[&dyn Controller] = &[
     &events::Events,
     &tokens::Tokens,
     &credentials::Credentials,
+    &devices::Templates,
+    &devices::Claims,
 ];

@@ -24,6 +24,7 @@
 //! | `finishedpods` | removes the oldest pods that have ended, where there are very many |
 //! | `volumes` | claims and volumes bound to each other; makes and ends local volumes |
 //! | `ephemeral` | the claims that are made for one pod |
+//! | `claimtemplates`, `resourceclaims` | claims of devices for each pod; takes back the devices that no pod uses |
 //! | `protection` | claims and volumes as long as they are in use |
 //! | `quota` | what namespaces use of their quotas |
 //! | `disruption` | how many pods budgets let go |
@@ -45,6 +46,7 @@ mod credentials;
 mod cronjob;
 mod daemonset;
 mod deployment;
+mod devices;
 mod disruption;
 mod endpoints;
 mod ephemeral;

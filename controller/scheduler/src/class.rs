@@ -3,12 +3,12 @@
 
 use crate::amounts::Amounts;
 use crate::images::Images;
-use crate::storage::Storage;
+use crate::storage::{Lack, Storage};
 use k8s_openapi::api::core::v1::{NodeAffinity, PodAffinityTerm, Taint, Toleration, TopologySpreadConstraint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use skiff_api::requirement::{Labels, NodeTerm, Selector};
 use skiff_api::taints::tolerates;
-use skiff_view::{Pod, PodSpec, View};
+use skiff_view::{Key, Pod, PodSpec, View};
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 
@@ -191,6 +191,8 @@ pub struct PodClass {
     /// Pods of the same owner, known by their labels: where a pod does not say how it is spread, they are not all to be in one zone.
     pub siblings: Option<Spread>,
     pub storage: Storage,
+    /// Its claims of devices, while it waits.
+    pub devices: Vec<Key>,
     pub images: Images,
     pub priority: i32,
     /// Whether pods of lower priority may end for it.
@@ -224,6 +226,8 @@ impl PodClass {
             let keys: Vec<_> = all.iter().map(|c| c.topology_key.clone()).collect();
             all.iter().map(|c| spread(c, &keys, &labels, &selection, &tolerations)).collect::<Vec<_>>()
         };
+        let (mut storage, (devices, lack)) = (Storage::of(pod, view), crate::wanted::devices(pod, view));
+        storage.lacks = storage.lacks.or(lack.map(Lack::Devices));
         PodClass {
             requests: Amounts::requested_by(spec),
             ports: ports(spec),
@@ -236,7 +240,8 @@ impl PodClass {
             selection,
             preferred,
             tolerations,
-            storage: Storage::of(pod, view),
+            storage,
+            devices,
             images: Images::of_pod(spec),
             priority: spec.priority.unwrap_or(0),
             preempts: spec.preemption_policy.as_deref() != Some("Never"),

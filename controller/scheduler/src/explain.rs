@@ -1,6 +1,7 @@
 //! Why a pod goes where it does: for one that fits nowhere how many nodes have which reason, in kube-scheduler's words; and, for who asks, what is thought of each node.
 
 use crate::classes::Class;
+use crate::devices::Search;
 use crate::fit::{self, Reason};
 use crate::ids::NodeId;
 use crate::node::Node;
@@ -17,7 +18,10 @@ pub fn explain(state: &State, class: &Class) -> String {
     let mut helpful = 0;
     let home = state.home(class);
     for (id, node) in state.nodes.iter() {
-        let reasons = against(state, class, home, (id, node));
+        let mut reasons = against(state, class, home, (id, node));
+        if reasons.is_empty() && !class.facts.devices.is_empty() {
+            reasons.push(Reason::Devices);
+        }
         helpful += usize::from(reasons.iter().all(Reason::ends_with_other_pods));
         for reason in reasons {
             *counts.entry(reason).or_default() += 1;
@@ -58,10 +62,14 @@ impl Scheduler {
         let state = &self.state;
         let class = &state.classes[self.pods[*self.by_key.get(pod)?].class];
         let home = state.home(class);
+        let mut has_devices = Search::filter(&self.devices, &class.facts.devices);
         let outlook = |(id, node): (NodeId, &Node)| {
             let mut against: Vec<_> = against(state, class, home, (id, node)).iter().map(Reason::to_string).collect();
             let lacks = class.facts.storage.lacks.clone().or_else(|| state.is_taken(class).then_some(Lack::Taken));
             against.extend(lacks.map(|lack| lack.to_string()));
+            if against.is_empty() && !has_devices(node) {
+                against.push(Reason::Devices.to_string());
+            }
             let score = || choice::evaluate(state, class, id, node, Part::All);
             Outlook { node: node.name.to_string(), score: against.is_empty().then(score).flatten(), against }
         };
@@ -75,7 +83,7 @@ impl Scheduler {
 pub fn without(total: usize, lack: &Lack) -> String {
     let reason = match lack {
         Lack::Volume | Lack::Taken => format!("{total} {lack}"),
-        Lack::Claim(_) | Lack::Binding => lack.to_string(),
+        Lack::Claim(_) | Lack::Binding | Lack::Devices(_) => lack.to_string(),
     };
     message(total, vec![reason], 0)
 }

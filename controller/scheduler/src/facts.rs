@@ -6,6 +6,7 @@ use crate::images::Images;
 use k8s_openapi::api::core::v1::{Node, Taint};
 use skiff_api::requirement::Labels;
 use skiff_view::{Pod, View};
+use std::collections::BTreeMap;
 
 /// Where the view has a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +59,8 @@ pub struct NodeFacts {
     pub allocatable: Amounts,
     pub pods_max: i64,
     pub images: Images,
+    /// Its CSI drivers, and how many volumes each takes.
+    pub drivers: BTreeMap<String, u64>,
 }
 
 impl NodeFacts {
@@ -78,6 +81,7 @@ impl NodeFacts {
             allocatable,
             pods_max,
             images: Images::of_node(node),
+            drivers: BTreeMap::new(),
         })
     }
 }

@@ -2,7 +2,9 @@
 
 use crate::amounts::FIRST;
 use crate::class::PodClass;
+use crate::facts::NodeFacts;
 use crate::node::Node;
+use crate::storage::Storage;
 use skiff_api::bug;
 use skiff_api::requirement::NodeTerm;
 use std::fmt;
@@ -24,6 +26,10 @@ pub enum Reason<'a> {
     ExistingAntiAffinity,
     Spread,
     Volume,
+    NoDriver(&'a str),
+    TooManyVolumes,
+    NoStorage,
+    Devices,
 }
 
 impl Reason<'_> {
@@ -32,6 +38,7 @@ impl Reason<'_> {
         match self {
             Reason::Ports
             | Reason::TooManyPods
+            | Reason::TooManyVolumes
             | Reason::Insufficient(_)
             | Reason::PodAntiAffinity
             | Reason::ExistingAntiAffinity
@@ -41,7 +48,10 @@ impl Reason<'_> {
             | Reason::NodeAffinity
             | Reason::NeverEnough(_)
             | Reason::PodAffinity
-            | Reason::Volume => false,
+            | Reason::Volume
+            | Reason::NoDriver(_)
+            | Reason::NoStorage
+            | Reason::Devices => false,
         }
     }
 }
@@ -61,6 +71,10 @@ impl fmt::Display for Reason<'_> {
             Reason::PodAntiAffinity => "node(s) didn't match pod anti-affinity rules",
             Reason::ExistingAntiAffinity => "node(s) didn't satisfy existing pods anti-affinity rules",
             Reason::Spread => "node(s) didn't match pod topology spread constraints",
+            Reason::NoDriver(driver) => return write!(f, "node(s) didn't have the CSI driver {driver}"),
+            Reason::TooManyVolumes => "node(s) exceed max volume count",
+            Reason::NoStorage => "node(s) did not have enough free storage",
+            Reason::Devices => "cannot allocate all claims",
             Reason::Volume => "node(s) didn't match PersistentVolume's node affinity",
         })
     }
@@ -117,13 +131,26 @@ pub fn check<'a>(node: &Node, class: &'a PodClass, mut why: impl FnMut(Reason<'a
     if fits && !class.storage.reach.iter().all(is_reached) && !bug!("volumes_out_of_reach") {
         return no(Reason::Volume);
     }
-    fits
+    fits && (class.storage.driven.is_empty() || by_drivers(node, facts, &class.storage).is_none_or(no))
+}
+
+/// What the node's CSI drivers have against a pod. A volume that is there already counts once.
+fn by_drivers<'a>(node: &Node, facts: &NodeFacts, storage: &'a Storage) -> Option<Reason<'a>> {
+    if !storage.room.iter().all(|places| places.iter().any(|place| place.matches(&facts.labels))) {
+        return Some(Reason::NoStorage);
+    }
+    storage.driven.iter().find_map(|(driver, _)| {
+        let Some(volumes_max) = facts.drivers.get(driver) else { return Some(Reason::NoDriver(driver)) };
+        let new = storage.driven.iter().filter(|one| one.0 == *driver && !node.volumes.contains_key(*one)).count();
+        let there = node.volumes.keys().filter(|one| one.0 == *driver).count();
+        (new > 0 && (new + there) as u64 > *volumes_max).then_some(Reason::TooManyVolumes)
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::facts::{NodeFacts, PodFacts};
+    use crate::facts::PodFacts;
     use crate::node::Nodes;
     use serde_json::{Value, json};
     use std::sync::Arc;

@@ -23,7 +23,7 @@
 //! | `skiff-random` | any one |
 //!
 //! Rules come from the Kubernetes documentation: "Assigning Pods to Nodes", "Taints and Tolerations", "Pod Topology Spread Constraints", and the API
-//! reference. What claims of storage say is in [`storage`]. No tokio, no clock, no files: time and randomness are parameters.
+//! reference. What claims of storage say is in [`storage`], which devices a pod gets in [`devices`]. No tokio, no clock, no files: time and randomness are parameters.
 
 mod amounts;
 mod changelog;
@@ -31,6 +31,7 @@ mod choice;
 mod class;
 mod classes;
 mod counter;
+mod devices;
 mod directory;
 mod explain;
 mod facts;
@@ -45,12 +46,15 @@ mod pods;
 mod preempt;
 mod queue;
 mod reading;
+mod reserve;
 mod score;
 mod state;
 mod storage;
 mod topology;
+mod wanted;
 
 pub use class::{DEFAULT, RANDOM, ROUND_ROBIN};
+pub use devices::ClaimWrite;
 pub use explain::Outlook;
 pub use score::Score;
 use skiff_view::{Change, Key, View};
@@ -93,6 +97,7 @@ pub struct Scheduler {
     state: state::State,
     pods: ids::Slab<ids::PodId, pods::Pod>,
     by_key: HashMap<Arc<Key>, ids::PodId>,
+    devices: devices::Devices,
     queue: queue::Queue,
     orders: order::Orders,
     /// Pods for which room is kept while others end.

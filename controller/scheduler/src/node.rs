@@ -33,6 +33,8 @@ pub struct Node {
     /// None while there is no such node.
     pub facts: Option<Arc<NodeFacts>>,
     pub ports: BTreeMap<HostPort, u32>,
+    /// Volumes of CSI drivers, by driver and claim: how many pods have each.
+    pub volumes: BTreeMap<(String, skiff_view::Key), u32>,
     pub here: IdMap<ClassId, Here>,
 }
 
@@ -120,6 +122,7 @@ impl Nodes {
             values: Vec::new(),
             facts: None,
             ports: BTreeMap::new(),
+            volumes: BTreeMap::new(),
             here: IdMap::default(),
         });
         self.by_name.insert(name, id);

@@ -61,6 +61,9 @@ impl Scheduler {
         if state.is_taken(class) {
             return Err(without(state.nodes.present.len(), &Lack::Taken).into());
         }
+        if !class.facts.devices.is_empty() {
+            return self.choose_with_devices(class.id, random).map_err(Arc::from);
+        }
         let home = state.home(class);
         let chosen = match class.facts.strategy {
             _ if home.is_some() => home.filter(|id| choice::fits(state, class, &state.nodes.slab[*id])),
@@ -76,6 +79,7 @@ impl Scheduler {
 
     pub(crate) fn assume(&mut self, id: PodId, node: NodeId) -> Decision {
         let (key, uid, class) = self.name(id);
+        self.promise(id, node);
         self.leave(id);
         self.enter(id, Place::Assumed(node));
         self.pods[id].told = None;

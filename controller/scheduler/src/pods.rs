@@ -55,12 +55,15 @@ impl Scheduler {
         let gone: Vec<_> = self.by_key.keys().filter(|key| view.pods.get(key).is_none()).cloned().collect();
         gone.iter().for_each(|key| self.see_pod(key, None));
         view.pods.iter().for_each(|(key, pod)| self.see_pod(key, PodFacts::of(pod, view)));
+        self.devices.reset(view);
+        self.hasten(|_| true);
         self.budgets.clear();
         view.disruption_budgets.iter().for_each(|(key, _)| self.see_budget(view, key));
     }
 
     /// Takes in what changed. The view may be ahead of the news.
     pub fn update(&mut self, view: &View, changes: &[Change]) {
+        let mut of_drivers = false;
         for change in changes {
             match (change.resource.group.as_str(), change.resource.plural.as_str()) {
                 ("", "pods") => {
@@ -71,9 +74,37 @@ impl Scheduler {
                 ("policy", "poddisruptionbudgets") => self.see_budget(view, &change.key),
                 ("", "persistentvolumeclaims") => self.see_claim(view, &change.key),
                 ("", "persistentvolumes") | ("storage.k8s.io", "storageclasses") => self.see_storage(view, &change.key),
+                ("storage.k8s.io", plural @ ("csinodes" | "csidrivers" | "csistoragecapacities")) => {
+                    if plural == "csinodes" {
+                        self.see_node(view, &change.key);
+                    }
+                    of_drivers = true;
+                }
+                ("resource.k8s.io", "resourceclaims") => {
+                    let is_freed = self.devices.see_claim(view, &change.key);
+                    view.pods_with_devices(&change.key)
+                        .for_each(|(key, pod)| self.see_pod(key, PodFacts::of(pod, view)));
+                    self.hasten(|claim| is_freed || *claim == change.key);
+                }
+                ("resource.k8s.io", "resourceslices") => {
+                    self.devices.offers.set(&change.key.name, view.resource_slices.get(&change.key));
+                    self.hasten(|_| true);
+                }
+                ("resource.k8s.io", "deviceclasses") => {
+                    self.devices.classes = view.device_classes.clone();
+                    self.hasten(|_| true);
+                }
                 _ => {}
             }
         }
+        if of_drivers {
+            view.open_claims().for_each(|claim| self.see_claim(view, claim));
+        }
+    }
+
+    /// Pods that wait with one of these claims of devices try again.
+    fn hasten(&mut self, concerned: impl Fn(&Key) -> bool) {
+        self.queue.hasten(|class| self.state.classes[class].facts.devices.iter().any(&concerned));
     }
 
     /// A claim says something else: so do the pods with it.
@@ -105,7 +136,10 @@ impl Scheduler {
     }
 
     fn see_node(&mut self, view: &View, key: &Key) {
-        self.state.set_node(&key.name, view.nodes.get(key).and_then(|n| NodeFacts::of(n)));
+        let drivers = view.csi_nodes.get(key).into_iter().flat_map(|node| crate::storage::drivers(node));
+        let drivers = drivers.map(|(name, volumes_max)| (name.to_owned(), volumes_max)).collect();
+        self.state
+            .set_node(&key.name, view.nodes.get(key).and_then(|n| Some(NodeFacts { drivers, ..NodeFacts::of(n)? })));
     }
 
     fn see_namespace(&mut self, view: &View, key: &Key) {

@@ -6,6 +6,7 @@
 //! Source of the rules: Kubernetes documentation, "Pod Priority and Preemption".
 
 use crate::choice;
+use crate::devices::Search;
 use crate::fit::{self, Reason};
 use crate::ids::{ClassId, IdSet, NodeId, PodId};
 use crate::node::Here;
@@ -113,7 +114,15 @@ impl Scheduler {
             }
             helps && node.facts.is_some()
         };
-        state.nodes.iter().filter(|(id, node)| is_one(*id, node)).map(|(id, _)| id).take(NODES_MAX).collect()
+        // Nobody ends for the sake of devices.
+        let mut has_devices = Search::filter(&self.devices, &class.facts.devices);
+        state
+            .nodes
+            .iter()
+            .filter(|(id, node)| is_one(*id, node) && has_devices(node))
+            .map(|(id, _)| id)
+            .take(NODES_MAX)
+            .collect()
     }
 
     /// Counts a pod on its node, or not, without telling anybody: it stays where it is.
@@ -192,9 +201,13 @@ impl Scheduler {
             self.state.count(class, node, own, false);
             let fits = choice::fits(&self.state, &self.state.classes[class], &self.state.nodes.slab[node]);
             self.state.count(class, node, own, true);
-            if fits {
+            let facts = &self.state.classes[class].facts;
+            if fits
+                && facts.storage.lacks.is_none()
+                && Search::filter(&self.devices, &facts.devices)(&self.state.nodes.slab[node])
+            {
                 bound.push(self.assume(id, node));
-            } else if now >= until {
+            } else if fits || now >= until {
                 self.leave(id);
                 self.enter(id, Place::Waiting);
             }

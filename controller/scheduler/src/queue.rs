@@ -133,6 +133,15 @@ impl Queue {
         self.untold.extend(untold);
     }
 
+    /// Something else than a node has changed that may help the parked lines which are `concerned`.
+    pub fn hasten(&mut self, concerned: impl Fn(ClassId) -> bool) {
+        for class in self.parked.iter().filter(|class| concerned(**class)) {
+            if let Some(parked) = self.lines.get_mut(class).and_then(|line| line.parked.as_mut()) {
+                parked.at_latest = parked.not_before;
+            }
+        }
+    }
+
     pub fn unpark(&mut self, class: ClassId) {
         self.change(class, |line| line.parked = None);
     }

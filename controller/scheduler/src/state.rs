@@ -119,6 +119,10 @@ impl State {
                 node.ports.remove(port);
             }
         }
+        for volume in &class.facts.storage.driven {
+            plus(node.volumes.entry(volume.clone()).or_default(), 1);
+            node.volumes.retain(|_, pods| *pods > 0);
+        }
         let here = node.here.entry(class_id).or_default();
         plus(&mut here.pods, pods.pods);
         plus(&mut here.ending, pods.ending);

@@ -7,10 +7,13 @@ use k8s_openapi::api::core::v1::{
     NodeSelectorRequirement, NodeSelectorTerm, TopologySelectorLabelRequirement, TopologySelectorTerm,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
-use skiff_api::local_volumes::BY_HAND;
-use skiff_api::requirement::NodeTerm;
-use skiff_view::claims::{is_for_one_pod, reach};
-use skiff_view::{ClaimState, Key, Pod, View};
+use skiff_api::local_volumes::{BY_HAND, DRIVER};
+use skiff_api::meta::{list_at, str_at};
+use skiff_api::quantity::Quantity;
+use skiff_api::requirement::{Labels, NodeTerm, Selector};
+use skiff_view::claims::{is_for_one_pod, reach, storage};
+use skiff_view::{ClaimState, Document, Key, Pod, View};
+use std::collections::BTreeSet;
 use std::fmt;
 
 /// Where volumes of a class may be made, by its `allowedTopologies`; None: anywhere.
@@ -28,6 +31,36 @@ fn allowed(class: &StorageClass) -> Option<Vec<NodeTerm>> {
     Some(terms.iter().map(|one| NodeTerm::of(&term(one))).collect())
 }
 
+/// The drivers of a CSINode, and how many volumes each takes.
+pub fn drivers(node: &Document) -> impl Iterator<Item = (&str, u64)> {
+    let all = list_at(&node.json, &["spec", "drivers"]).iter();
+    all.map(|one| (str_at(one, &["name"]), one["allocatable"]["count"].as_u64().unwrap_or(u64::MAX)))
+}
+
+/// A provisioner may also be a program that makes volumes of other kinds.
+fn is_driver(view: &View, name: &str) -> bool {
+    let is_on_a_node = || view.csi_nodes.values().any(|node| drivers(node).any(|(driver, _)| driver == name));
+    !matches!(name, DRIVER | BY_HAND) && (view.csi_drivers.get(&Key::new("", name)).is_some() || is_on_a_node())
+}
+
+/// Where the volume of a claim can be made (Kubernetes documentation, "Storage Capacity"). None where nobody says: a driver without its sidecars publishes nothing.
+fn room(view: &View, key: &Key, class: &StorageClass) -> Option<Vec<Selector>> {
+    view.csi_drivers
+        .get(&Key::new("", &class.provisioner))
+        .filter(|driver| driver.json["spec"]["storageCapacity"] == true)?;
+    let claim = view.persistent_volume_claims.get(key).filter(|claim| view.volumes_for(key, claim).is_empty())?;
+    let asked = storage(claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref());
+    let all = view.storage_capacities.values().map(|one| &one.json);
+    let mut own = all.filter(|one| one["storageClassName"].as_str() == class.metadata.name.as_deref()).peekable();
+    own.peek()?;
+    let places = own.filter_map(|one| {
+        Quantity::from_value(one.get("maximumVolumeSize").or(one.get("capacity"))?)
+            .filter(|most| most.value() >= asked)?;
+        Some(Selector::of(&serde_json::from_value(one["nodeTopology"].clone()).ok()?, &Labels::new(), None, None))
+    });
+    Some(places.collect())
+}
+
 /// See the module. Pods without claims have an empty one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Storage {
@@ -36,6 +69,10 @@ pub struct Storage {
     pub open: Vec<Key>,
     /// Claims that one pod alone may have (`ReadWriteOncePod`).
     pub sole: Vec<Key>,
+    /// Its volumes of CSI drivers, by driver and claim.
+    pub driven: BTreeSet<(String, Key)>,
+    /// For each of those that is still to be made: one of these must match, for there its driver has room.
+    pub room: Vec<Vec<Selector>>,
     /// Why it goes nowhere before its claims change.
     pub lacks: Option<Lack>,
 }
@@ -48,12 +85,15 @@ pub enum Lack {
     Volume,
     /// Another pod has a claim that is for one alone.
     Taken,
+    /// What is wrong with a claim of devices.
+    Devices(String),
 }
 
 impl fmt::Display for Lack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Lack::Claim(name) => write!(f, "persistentvolumeclaim {name:?} not found"),
+            Lack::Devices(why) => f.write_str(why),
             Lack::Binding => f.write_str("pod has unbound immediate PersistentVolumeClaims"),
             Lack::Volume => f.write_str("node(s) didn't find available persistent volumes to bind"),
             Lack::Taken => f.write_str(
@@ -72,12 +112,20 @@ impl Storage {
             if view.persistent_volume_claims.get(&key).is_some_and(|claim| is_for_one_pod(claim)) {
                 storage.sole.push(key.clone());
             }
+            let source = view.volume_of(&key).and_then(|volume| volume.spec.as_ref()?.csi.as_ref());
+            storage
+                .driven
+                .extend(source.filter(|csi| csi.driver != DRIVER).map(|csi| (csi.driver.clone(), key.clone())));
             match view.claim_state(&key) {
                 ClaimState::WaitsForPod(class) => {
                     if class.provisioner == BY_HAND && pod.node.is_none() {
                         storage.found(view, &key);
                     }
                     storage.reach.extend(allowed(class).filter(|_| pod.node.is_none()));
+                    if is_driver(view, &class.provisioner) {
+                        storage.driven.insert((class.provisioner.clone(), key.clone()));
+                        storage.room.extend(pod.node.is_none().then(|| room(view, &key, class)).flatten());
+                    }
                     storage.open.push(key);
                 }
                 _ if pod.node.is_some() => {}

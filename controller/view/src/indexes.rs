@@ -22,6 +22,8 @@ pub(crate) struct Indexes {
     pub pods_by_label: Index<Arc<Key>>,
     /// By namespace and name of the claims that their volumes stand for.
     pub pods_by_claim: Index<Arc<Key>>,
+    /// The same of their claims of devices.
+    pub pods_by_devices: Index<Arc<Key>>,
     /// By namespace and name of the Service.
     pub slices_by_service: Index<Arc<Key>>,
 }
@@ -60,6 +62,12 @@ impl Indexes {
                 claims.map(|claim| by_name(&key.namespace, claim)).collect()
             });
             update(&mut self.pods_by_claim, key, claims);
+        }
+        let devices = [before, after].map(|pod| pod.map_or(&[][..], |pod| &pod.devices[..]));
+        if devices[0] != devices[1] {
+            let claims = devices
+                .map(|all| all.iter().filter_map(|one| Some(by_name(&key.namespace, one.claim.as_ref()?))).collect());
+            update(&mut self.pods_by_devices, key, claims);
         }
         let forgotten = before.is_some() && after.is_some() && skiff_api::bug!("labels_found_as_they_were");
         if before.map(|p| &p.labels) != after.map(|p| &p.labels) && !forgotten {

@@ -15,6 +15,7 @@
 //! | `indexes`, `identities` | what is found by what |
 //! | `identity`, `owner`, `metadata` | what every object has, whatever its kind |
 //! | `pod`, `spec`, `sets`, `small`, `network_policy`, `bytes` | what is kept of an object: what is decided by, or its bytes |
+//! | `devices` | which claims of devices a pod has |
 //! | `claims` | what a claim of storage stands for |
 //! | `ingress` | which Ingresses the nodes serve |
 //! | `pool`, `shared_parts` | what many objects have in common is kept once |
@@ -24,6 +25,7 @@
 mod autoscaler;
 mod bytes;
 pub mod claims;
+mod devices;
 mod document;
 mod follow;
 mod identities;
@@ -48,6 +50,7 @@ mod view;
 
 pub use bytes::{Packed, without};
 pub use claims::ClaimState;
+pub use devices::DeviceClaim;
 pub use document::Document;
 pub use follow::{Guard, follow};
 pub use identity::Identity;

@@ -1,5 +1,6 @@
 //! A pod, as far as somebody decides by it. Who needs it whole reads its bytes.
 
+use crate::devices::{self, DeviceClaim};
 use crate::identity::Identity;
 use crate::metadata::{Labels, Metadata, time};
 use crate::row::{Around, Row};
@@ -36,6 +37,7 @@ pub struct Pod {
     pub claims: Box<[Box<str>]>,
     /// Those among them that are made for it, and how.
     pub ephemeral: Box<[(Box<str>, PersistentVolumeClaimTemplate)]>,
+    pub devices: Box<[DeviceClaim]>,
     pub phase: Arc<str>,
     /// Never empty.
     pub ip: Option<Box<str>>,
@@ -99,6 +101,7 @@ struct Status {
     conditions: Vec<ConditionJson>,
     container_statuses: Vec<ContainerJson>,
     init_container_statuses: Vec<ContainerJson>,
+    resource_claim_statuses: Vec<DeviceClaim>,
 }
 
 #[derive(Default, Deserialize)]
@@ -207,6 +210,7 @@ impl Row for Pod {
         Pod {
             ephemeral: volumes.iter().filter_map(|volume| volume.template(&identity.key.name)).collect(),
             claims: volumes.into_iter().filter_map(|volume| volume.claim(&identity.key.name)).collect(),
+            devices: devices::named(std::mem::take(&mut spec.resource_claims), &status.resource_claim_statuses),
             labels: shared.labels.share(rest.labels),
             generation: rest.generation,
             created: rest.creation_timestamp,

@@ -1,5 +1,6 @@
 //! What of a pod comes from its template, as far as somebody decides by it: equal for all pods of a template, and kept once for all of them.
 
+use crate::devices::DeviceClaim;
 use crate::metadata::Labels;
 use k8s_openapi::api::core::v1::{
     Affinity, ContainerPort, PersistentVolumeClaimTemplate, PodSchedulingGate, ResourceRequirements, Toleration,
@@ -53,6 +54,8 @@ pub struct PodSpec {
     pub(crate) hostname: Option<String>,
     #[serde(skip_serializing)]
     pub(crate) volumes: Vec<Volume>,
+    #[serde(skip_serializing)]
+    pub(crate) resource_claims: Vec<DeviceClaim>,
 }
 
 /// A volume, as far as it stands for a claim.

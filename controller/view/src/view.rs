@@ -69,6 +69,11 @@ tables! {
     storage_classes: StorageClass = ("storage.k8s.io", "storageclasses"),
     csi_drivers: Document = ("storage.k8s.io", "csidrivers"),
     csi_nodes: Document = ("storage.k8s.io", "csinodes"),
+    storage_capacities: Document = ("storage.k8s.io", "csistoragecapacities"),
+    device_classes: Document = ("resource.k8s.io", "deviceclasses"),
+    resource_claims: Document = ("resource.k8s.io", "resourceclaims"),
+    resource_claim_templates: Document = ("resource.k8s.io", "resourceclaimtemplates"),
+    resource_slices: Document = ("resource.k8s.io", "resourceslices"),
     volume_attachments: Document = ("storage.k8s.io", "volumeattachments"),
     snapshots: Document = ("snapshot.storage.k8s.io", "volumesnapshots"),
     snapshot_contents: Document = ("snapshot.storage.k8s.io", "volumesnapshotcontents"),
@@ -252,6 +257,12 @@ impl View {
     /// The pods whose volumes stand for a claim.
     pub fn pods_with<'a>(&'a self, claim: &Key) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
         let found: Vec<_> = self.indexes.pods_by_claim.find(&by_name(&claim.namespace, &claim.name)).collect();
+        self.these(found.into_iter())
+    }
+
+    /// The pods that name a claim of devices.
+    pub fn pods_with_devices<'a>(&'a self, claim: &Key) -> impl Iterator<Item = (&'a Key, &'a Arc<Pod>)> {
+        let found: Vec<_> = self.indexes.pods_by_devices.find(&by_name(&claim.namespace, &claim.name)).collect();
         self.these(found.into_iter())
     }
 

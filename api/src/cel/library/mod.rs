@@ -22,6 +22,8 @@ use cel::{DeclarationError, Env, ExecutionError};
 pub use authorizer::{Authorizer, Check, Ruling, Subject};
 pub(crate) use authorizer::{asker, resource_check};
 pub(super) use patterns::is_pattern;
+pub(super) use quantities::amount;
+pub(super) use semver::version;
 
 pub(super) fn extension(env: &mut Env) -> Result<(), DeclarationError> {
     for declare in [

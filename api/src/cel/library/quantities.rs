@@ -7,6 +7,11 @@ use cel::{DeclarationError, Env, ExecutionError, add_member_overload, add_overlo
 
 thing!(Amount(Quantity) = "kubernetes.Quantity");
 
+/// An amount of an object, as `quantity()` would give it.
+pub(in crate::cel) fn amount(value: &serde_json::Value) -> Option<crate::cel::Boxed> {
+    Some(Box::new(Amount(Quantity::from_value(value)?)))
+}
+
 pub(super) fn declare(env: &mut Env) -> Result<(), DeclarationError> {
     fn is_quantity(value: &CelString<'_>) -> CelBool {
         Quantity::parse(value.inner()).is_ok().into()

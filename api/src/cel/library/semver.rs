@@ -60,6 +60,11 @@ impl Version {
     }
 }
 
+/// A version of an object, as `semver()` would give it.
+pub(in crate::cel) fn version(text: &str) -> Option<crate::cel::Boxed> {
+    Some(Box::new(Semver(Version::parse(text).ok()?)))
+}
+
 fn number(text: &str) -> Result<u64, String> {
     if text.len() > 1 && text.starts_with('0') {
         return Err(format!("Version elements must not contain leading zeroes {text:?}"));

@@ -2,7 +2,6 @@
 
 use crate::defaults::{or, with};
 use crate::kinds::prelude::*;
-use crate::local_volumes::DRIVER;
 use crate::table::storage::{access_modes, phase, size};
 
 pub(super) fn kind() -> Kind {
@@ -73,10 +72,8 @@ impl Rules for PersistentVolume {
 
     fn without_effect(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
         let spec = &object["spec"];
-        let is_mounted = !spec["hostPath"].is_null() || !spec["local"].is_null() || spec["csi"]["driver"] == DRIVER;
-        if !is_mounted {
-            let why =
-                "nodes cannot mount this volume yet: they have hostPath, local, and those of the class local-path";
+        if ["hostPath", "local", "csi", "nfs"].iter().all(|source| spec[source].is_null()) {
+            let why = "nodes cannot mount this volume: they have csi, nfs, hostPath and local";
             warnings::idle::on_own_path(out, subresource, why);
         }
     }

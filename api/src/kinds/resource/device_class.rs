@@ -17,7 +17,13 @@ impl Rules for DeviceClass {
         Generation::Of(&["spec"])
     }
 
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, _object: &Value) {
-        warnings::idle::on_own_path(out, subresource, "a DeviceClass is stored, but no devices are allocated yet");
+    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
+        if !meta::str_at(object, &["spec", "extendedResourceName"]).is_empty() {
+            warnings::idle::on_own_path(
+                out,
+                subresource,
+                "spec.extendedResourceName: devices of a class are given by claims only",
+            );
+        }
     }
 }

@@ -30,8 +30,8 @@ impl Rules for ResourceClaim {
         vec![state(object).into(), age(object, now)]
     }
 
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, _object: &Value) {
-        warnings::idle::on_own_path(out, subresource, "a ResourceClaim is stored, but no devices are allocated yet");
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::devices::claim_status(errs, new, old);
     }
 }
 

@@ -21,12 +21,4 @@ impl Rules for ResourceClaimTemplate {
     fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
         validate::drivers::same_spec(errs, new, old);
     }
-
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, _object: &Value) {
-        warnings::idle::on_own_path(
-            out,
-            subresource,
-            "a ResourceClaimTemplate is stored, but no claims are made from it yet",
-        );
-    }
 }

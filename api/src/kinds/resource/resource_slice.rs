@@ -39,7 +39,15 @@ impl Rules for ResourceSlice {
         ]
     }
 
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, _object: &Value) {
-        warnings::idle::on_own_path(out, subresource, "a ResourceSlice is stored, but no devices are allocated yet");
+    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
+        let mut taints =
+            meta::list_at(object, &["spec", "devices"]).iter().flat_map(|one| meta::list_at(one, &["taints"]));
+        if taints.any(|taint| taint["effect"] == "NoExecute") {
+            warnings::idle::on_own_path(
+                out,
+                subresource,
+                "a device's taint NoExecute keeps new claims away, but ends no pod yet",
+            );
+        }
     }
 }

@@ -63,15 +63,4 @@ impl Rules for CSIDriver {
     fn generation(&self) -> Generation {
         Generation::Of(&["spec"])
     }
-
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
-        for (field, text) in [
-            ("requiresRepublish", "a volume is published once for each pod, and not again yet"),
-            ("storageCapacity", "nothing is placed by the room that a driver has yet"),
-        ] {
-            if meta::bool_at(object, &["spec", field]) {
-                warnings::idle::on_own_path(out, subresource, &format!("spec.{field}: {text}"));
-            }
-        }
-    }
 }

@@ -17,14 +17,6 @@ impl Rules for CSIStorageCapacity {
         validate::drivers::capacity_change(errs, new, old);
     }
 
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, _object: &Value) {
-        warnings::idle::on_own_path(
-            out,
-            subresource,
-            "a CSIStorageCapacity is stored, but nothing is placed by it yet",
-        );
-    }
-
     fn columns(&self) -> Vec<Column> {
         heads(&[
             ("StorageClassName", "string", 0, "The class that the volumes would be of"),

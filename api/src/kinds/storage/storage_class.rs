@@ -2,7 +2,6 @@
 
 use crate::defaults::or;
 use crate::kinds::prelude::*;
-use crate::local_volumes::{BY_HAND, DRIVER};
 
 pub(super) fn kind() -> Kind {
     Kind::of_kubernetes("storage.k8s.io", "v1", "StorageClass", StorageClass).cluster().short("sc")
@@ -47,12 +46,5 @@ impl Rules for StorageClass {
     fn name_cell(&self, object: &Value) -> Option<String> {
         let is_default = meta::annotation(object, "storageclass.kubernetes.io/is-default-class") == Some("true");
         Some(format!("{}{}", meta::name(object), if is_default { " (default)" } else { "" }))
-    }
-
-    fn without_effect(&self, out: &mut Vec<String>, subresource: &str, object: &Value) {
-        if !matches!(meta::str_at(object, &["provisioner"]), DRIVER | BY_HAND) {
-            let why = "drivers are not called yet: this class has volumes only if its provisioner runs as a program that makes hostPath or local ones";
-            warnings::idle::on_own_path(out, subresource, why);
-        }
     }
 }

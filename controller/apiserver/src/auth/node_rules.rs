@@ -79,6 +79,10 @@ fn rule(node: &str, wanted: &Attributes) -> Rule {
         ("", "persistentvolumeclaims", _) => get_only(verb, sub, "persistentvolumeclaims"),
         ("", "persistentvolumes", _) => get_only(verb, sub, "persistentvolumes"),
         ("resource.k8s.io", "resourceclaims", _) => get_only(verb, sub, "resourceclaims"),
+        // Drivers offer devices; a node only withdraws its own, when their driver has gone.
+        ("resource.k8s.io", "resourceslices", "") => {
+            only(verb == "deletecollection" && wanted.fields.required("spec.nodeName") == Some(node))
+        }
         ("", "serviceaccounts", "") => get_only(verb, sub, "serviceaccounts"),
         ("", "serviceaccounts", "token") => match verb == "create" && !wanted.name.is_empty() {
             true => Rule::IfUsed("serviceaccounts"),

@@ -27,7 +27,7 @@ fn volume(node: &str, claim: &str) -> Value {
 /// Two classes: the cluster's own, and one whose volumes people make.
 fn put(view: &mut View, plural: &str, name: &str, mut object: Value) -> Change {
     object["metadata"]["name"] = name.into();
-    let group = if plural == "storageclasses" { "storage.k8s.io" } else { "" };
+    let group = if plural == "storageclasses" || plural.starts_with("csi") { "storage.k8s.io" } else { "" };
     let namespace = if plural == "persistentvolumeclaims" { "d" } else { "" };
     let key = Key::new(namespace, name);
     view.apply(&Resource::new(group, "v1", plural), &key, Some(object.to_string().as_bytes())).unwrap()
@@ -149,4 +149,47 @@ fn a_volume_is_reached_from_the_zones_of_its_labels() {
     check("a", json!({zone: "b"}), false);
     check("a__b", json!({zone: "b"}), true);
     check("a", json!({}), true);
+}
+
+#[test]
+fn a_pod_goes_where_its_driver_is_and_has_room() {
+    let check = |claims: &[&str], more: &[(&str, &str, Value)], expect: &[&str]| {
+        let pods: Vec<_> = claims.iter().enumerate().map(|(n, claim)| with_claim(&format!("p{n}"), claim)).collect();
+        let bound = json!({"spec": {"csi": {"driver": "x", "volumeHandle": "h"}, "claimRef": {"namespace": "d", "name": "bound"}}});
+        let mut view = world(
+            &pods,
+            &[
+                ("storageclasses", "s", json!({"provisioner": "x", "volumeBindingMode": "WaitForFirstConsumer"})),
+                ("persistentvolumeclaims", "open", claim("s", "")),
+                ("persistentvolumeclaims", "bound", claim("s", "v")),
+                ("persistentvolumes", "v", bound),
+            ],
+        );
+        let mut scheduler = Scheduler::default();
+        scheduler.reset(&view);
+        let news: Vec<_> =
+            more.iter().map(|(plural, name, object)| put(&mut view, plural, name, object.clone())).collect();
+        scheduler.update(&view, &news);
+        let got = decide(&mut scheduler);
+        assert!(
+            got.len() == expect.len() && got.iter().zip(expect).all(|(got, part)| got.contains(part)),
+            "{got:?}, not {expect:?}"
+        );
+    };
+    let on = |node| ("csinodes", node, json!({"spec": {"drivers": [{"name": "x", "allocatable": {"count": 1}}]}}));
+    check(&["bound"], &[], &["3 node(s) didn't have the CSI driver x"]);
+    check(&["open"], &[], &["p0 n1"]);
+    check(&["bound", "bound", "open"], &[on("n2")], &["p0 n2", "p1 n2", "1 node(s) exceed max volume count"]);
+    let tracks = || ("csidrivers", "x", json!({"spec": {"storageCapacity": true}}));
+    let has = |node, size| {
+        (
+            "csistoragecapacities",
+            node,
+            json!({"storageClassName": "s", "capacity": size, "nodeTopology": {"matchLabels": {"kubernetes.io/hostname": node}}}),
+        )
+    };
+    check(&["open"], &[on("n2"), tracks()], &["p0 n2"]);
+    check(&["open"], &[on("n2"), has("n2", "1Mi")], &["p0 n2"]);
+    check(&["open"], &[on("n2"), tracks(), has("n2", "1Mi")], &["did not have enough free storage"]);
+    check(&["open"], &[on("n2"), on("n3"), tracks(), has("n2", "1Mi"), has("n3", "1Gi")], &["p0 n3"]);
 }

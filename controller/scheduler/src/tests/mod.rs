@@ -6,6 +6,7 @@ use skiff_view::Resource;
 use std::time::Duration;
 
 mod claims;
+mod devices;
 mod life;
 pub mod oracle;
 mod portrait;

@@ -1,0 +1,123 @@
+//! A claim is protected from when a pod wants it, and loses its devices with its last pod. Every write is for the version that was read: the scheduler may be
+//! reserving it for another pod at this moment.
+
+use crate::action::{Action, Context, Plan};
+use crate::{Controller, Reads};
+use serde_json::{Value, json};
+use skiff_api::devices::{PROTECTION, USERS_MAX, is_reserved, reaches, user, users};
+use skiff_api::meta;
+use skiff_view::{Change, Document, Key, Labels, Pod, Resource, View};
+
+pub(crate) struct Claims;
+
+impl Controller for Claims {
+    fn name(&self) -> &'static str {
+        "resourceclaims"
+    }
+
+    fn reads(&self) -> Reads {
+        Reads::Only(&[("", "pods"), ("resource.k8s.io", "resourceclaims")])
+    }
+
+    fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
+        let namespace = &change.key.namespace;
+        if change.resource.plural != "pods" {
+            return vec![change.key.clone()];
+        }
+        if view.resource_claims.is_empty() {
+            return Vec::new();
+        }
+        if let Some(gone) = change.before.as_ref().filter(|_| change.gone) {
+            // It says no longer what it had, or waited for.
+            let may_be_its = |claim: &Document| {
+                is_reserved(&claim.json, &gone.uid) || users(&claim.json).is_empty() && is_protected(claim)
+            };
+            return view
+                .resource_claims
+                .namespace(namespace)
+                .filter(|(_, claim)| may_be_its(claim))
+                .map(|(key, _)| key.clone())
+                .collect();
+        }
+        let entries = view.pods.get(&change.key).into_iter().flat_map(|pod| &pod.devices);
+        entries.filter_map(|entry| Some(Key::new(namespace, entry.claim.as_ref()?))).collect()
+    }
+
+    fn all(&self, view: &View) -> Vec<Key> {
+        view.resource_claims.iter().map(|(key, _)| key.clone()).collect()
+    }
+
+    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+        let next = c.view.resource_claims.get(key).and_then(|claim| match claim.json["status"]["allocation"] {
+            Value::Null => without_devices(c.view, claim),
+            _ => with_devices(c.view, claim),
+        });
+        Plan { actions: next.into_iter().collect(), again_at: None }
+    }
+}
+
+fn is_protected(claim: &Document) -> bool {
+    claim.identity.finalizers.iter().any(|one| one == PROTECTION)
+}
+
+/// It runs, or may come to.
+fn lives(pod: &Pod) -> bool {
+    !pod.is_finished() && (pod.node.is_some() || !pod.is_deleting())
+}
+
+fn pod_of<'a>(view: &'a View, uid: &str) -> Option<&'a Pod> {
+    view.pods.get(&view.identity(uid)?.key).filter(|pod| pod.identity.uid == uid).map(|pod| &**pod)
+}
+
+fn with_devices(view: &View, claim: &Document) -> Option<Action> {
+    let (object, key) = (&claim.json, &*claim.identity.key);
+    let stays =
+        |user: &&Value| user["resource"] != "pods" || pod_of(view, meta::str_at(user, &["uid"])).is_some_and(lives);
+    let mut all: Vec<_> = users(object).iter().filter(stays).cloned().collect();
+    // Pods that name their node have met no scheduler.
+    let joins = |pod: &Pod| {
+        let Some(name) = pod.node.as_deref().filter(|_| lives(pod) && !is_reserved(object, &pod.identity.uid)) else {
+            return false;
+        };
+        let labels = view.nodes.get(&Key::new("", name)).and_then(|node| node.metadata.labels.as_ref());
+        !claim.identity.deleting && reaches(&object["status"]["allocation"], name, labels.unwrap_or(&Labels::new()))
+    };
+    all.extend(
+        view.pods_with_devices(key).filter(|(_, pod)| joins(pod)).map(|(key, pod)| user(&key.name, &pod.identity.uid)),
+    );
+    all.truncate(USERS_MAX);
+    // What somebody allocated by hand has no finalizer, and stays.
+    let status = match all.is_empty() && is_protected(claim) {
+        true => json!({"allocation": null, "devices": null, "reservedFor": null}),
+        false if all == users(object) => return None,
+        false => json!({"reservedFor": all}),
+    };
+    let patch = json!({"metadata": {"resourceVersion": claim.identity.resource_version}, "status": status});
+    Some(Action::Patch {
+        resource: Resource::clone(&claim.identity.resource),
+        key: key.clone(),
+        subresource: Some("status"),
+        patch,
+    })
+}
+
+fn without_devices(view: &View, claim: &Document) -> Option<Action> {
+    let id = &claim.identity;
+    let owner = id.controller().and_then(|owner| pod_of(view, &owner.uid));
+    let is_wanted =
+        !id.deleting && (owner.is_some_and(lives) || view.pods_with_devices(&id.key).any(|(_, pod)| lives(pod)));
+    if is_wanted != is_protected(claim) {
+        let others = id.finalizers.iter().map(String::as_str).filter(|one| *one != PROTECTION);
+        let all: Vec<_> = others.chain(is_wanted.then_some(PROTECTION)).collect();
+        return Some(Action::Change { object: id.clone(), patch: json!({"metadata": {"finalizers": all}}) });
+    }
+    // A pod that has ended may stay for long.
+    (owner.is_some() && !is_wanted && !id.deleting).then(|| Action::Delete {
+        resource: Resource::clone(&id.resource),
+        key: Key::clone(&id.key),
+        uid: id.uid.clone(),
+        resource_version: Some(id.resource_version.clone()),
+        propagation: None,
+        grace_seconds: None,
+    })
+}

@@ -1,0 +1,9 @@
+//! Claims of devices before and after the scheduler has its say. Source of the rules: Kubernetes documentation, "Dynamic Resource Allocation".
+
+mod claims;
+mod templates;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use claims::Claims;
+pub(crate) use templates::Templates;

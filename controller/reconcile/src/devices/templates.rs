@@ -1,0 +1,114 @@
+//! A pod gets a claim of its own for each template that it names, and its status says which.
+
+use crate::action::{Action, Context, EventNote, Plan};
+use crate::{Controller, Reads};
+use serde_json::{Value, json};
+use skiff_api::devices::PROTECTION;
+use skiff_api::meta;
+use skiff_view::{Change, DeviceClaim, Key, Pod, Resource, View};
+
+pub(crate) struct Templates;
+
+/// On a claim: for which entry of its pod it was made.
+const ENTRY: &str = "resource.kubernetes.io/pod-claim-name";
+
+impl Controller for Templates {
+    fn name(&self) -> &'static str {
+        "claimtemplates"
+    }
+
+    fn reads(&self) -> Reads {
+        Reads::Only(&[
+            ("", "pods"),
+            ("resource.k8s.io", "resourceclaims"),
+            ("resource.k8s.io", "resourceclaimtemplates"),
+        ])
+    }
+
+    fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
+        let namespace = &change.key.namespace;
+        match change.resource.plural.as_str() {
+            "pods" => view.pods.get(&change.key).and_then(|pod| concerned(pod)).into_iter().collect(),
+            "resourceclaims" => {
+                let owner = change.after.as_ref().or(change.before.as_ref()).and_then(|claim| claim.controller());
+                owner.map(|owner| Key::new(namespace, &owner.name)).into_iter().collect()
+            }
+            _ => view.pods.namespace(namespace).filter_map(|(_, pod)| concerned(pod)).collect(),
+        }
+    }
+
+    fn all(&self, view: &View) -> Vec<Key> {
+        view.pods.values().filter_map(|pod| concerned(pod)).collect()
+    }
+
+    fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
+        let mut plan = Plan::default();
+        let Some(pod) = c.view.pods.get(key).filter(|pod| concerned(pod).is_some()) else { return plan };
+        let (mut statuses, mut is_news) = (Vec::new(), false);
+        for entry in &pod.devices {
+            let Some(template) = &entry.template else { continue };
+            if let Some(claim) = made(c.view, pod, entry) {
+                is_news |= entry.claim.as_deref() != Some(claim);
+                statuses.push(json!({"name": entry.name, "resourceClaimName": claim}));
+            } else if let Some(template) = c.view.resource_claim_templates.get(&Key::new(&key.namespace, template)) {
+                plan.push(make(pod, &entry.name, &template.json["spec"]));
+            } else {
+                let why = format!("PodResourceClaim {}: resource claim template {template:?} not found", entry.name);
+                plan.actions.extend(self.refused(c, key, &why));
+            }
+        }
+        if is_news {
+            let patch = json!({"metadata": {"uid": pod.identity.uid}, "status": {"resourceClaimStatuses": statuses}});
+            plan.push(Action::Patch {
+                resource: Resource::clone(&pod.identity.resource),
+                key: key.clone(),
+                subresource: Some("status"),
+                patch,
+            });
+        }
+        plan
+    }
+
+    fn refused(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
+        let note = c.view.pods.get(key).map(|pod| EventNote {
+            resource: Resource::clone(&pod.identity.resource),
+            kind: "Pod".into(),
+            key: key.clone(),
+            uid: pod.identity.uid.clone(),
+            warning: true,
+            reason: "FailedResourceClaimCreation",
+            message: why.into(),
+        });
+        note.and_then(|note| note.once(c.view)).into_iter().collect()
+    }
+}
+
+fn concerned(pod: &Pod) -> Option<Key> {
+    let wants = pod.devices.iter().any(|entry| entry.template.is_some());
+    (wants && !pod.is_deleting() && !pod.is_finished()).then(|| Key::clone(&pod.identity.key))
+}
+
+/// The claim that is there for an entry: the one that the status names before any other.
+fn made<'a>(view: &'a View, pod: &'a Pod, entry: &DeviceClaim) -> Option<&'a str> {
+    let own = || {
+        let all = view.dependents(&pod.identity.uid).filter(|one| one.resource.plural == "resourceclaims");
+        all.filter(|one| one.key.namespace == pod.identity.key.namespace)
+            .filter_map(|one| view.resource_claims.get(&one.key))
+    };
+    let named = own().find(|claim| entry.claim.as_ref() == Some(&claim.identity.key.name));
+    let found = named.or_else(|| own().find(|claim| meta::annotation(&claim.json, ENTRY) == Some(&entry.name)))?;
+    Some(&found.identity.key.name)
+}
+
+fn make(pod: &Pod, entry: &str, template: &Value) -> Action {
+    let (key, said) = (&pod.identity.key, &template["metadata"]);
+    let owner =
+        json!({"apiVersion": "v1", "kind": "Pod", "name": key.name, "uid": pod.identity.uid, "controller": true});
+    let stem = format!("{:.36}-{entry:.20}", key.name).replace(".-", "-");
+    let mut annotations = said["annotations"].as_object().cloned().unwrap_or_default();
+    annotations.insert(ENTRY.into(), entry.into());
+    let metadata = json!({"generateName": stem + "-", "namespace": key.namespace, "labels": said["labels"],
+        "annotations": annotations, "ownerReferences": [owner], "finalizers": [PROTECTION]});
+    let object = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "metadata": metadata, "spec": template["spec"]});
+    Action::Create { resource: Resource::new("resource.k8s.io", "v1", "resourceclaims"), object, announce: None }
+}

@@ -1,0 +1,113 @@
+//! The devices that drivers offer, by node. Of a pool only its newest generation counts, and only when all slices of that are there.
+
+use serde_json::Value;
+use skiff_api::devices::{DeviceId, reaches};
+use skiff_api::meta::{i64_at, list_at, str_at};
+use skiff_api::requirement::Labels;
+use skiff_view::Document;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+#[derive(Debug, Default)]
+pub struct Offers {
+    slices: HashMap<String, Arc<Document>>,
+    /// Names of slices by driver and pool.
+    by_pool: HashMap<String, BTreeSet<String>>,
+    /// The same by the node that they name; all others are found by the empty name.
+    by_node: HashMap<String, BTreeSet<String>>,
+}
+
+/// One device.
+pub struct Offer<'a> {
+    pub id: DeviceId,
+    pub device: &'a Value,
+    /// What says from where it is reached: the spec of its slice, or the device itself.
+    pub place: &'a Value,
+}
+
+fn pool(spec: &Value) -> String {
+    format!("{}/{}", str_at(spec, &["driver"]), str_at(spec, &["pool", "name"]))
+}
+
+impl Offers {
+    /// A slice came, changed, or went (None).
+    pub fn set(&mut self, name: &str, new: Option<&Arc<Document>>) {
+        let old = self.slices.remove(name);
+        self.slices.extend(new.map(|slice| (name.to_owned(), slice.clone())));
+        for (slice, comes) in [(old.as_ref(), false), (new, true)] {
+            let Some(spec) = slice.map(|slice| &slice.json["spec"]) else { continue };
+            for (index, by) in
+                [(&mut self.by_pool, pool(spec)), (&mut self.by_node, str_at(spec, &["nodeName"]).into())]
+            {
+                let names = index.entry(by.clone()).or_default();
+                if comes {
+                    names.insert(name.into());
+                } else if names.remove(name) && names.is_empty() {
+                    index.remove(&by);
+                }
+            }
+        }
+    }
+
+    fn specs<'a>(&'a self, names: Option<&'a BTreeSet<String>>) -> impl Iterator<Item = &'a Value> + Clone {
+        names.into_iter().flatten().map(|name| &self.slices[name].json["spec"])
+    }
+
+    /// What a node reaches, each device once and in order; and whether that is all, or a pool is just being rewritten.
+    pub fn on(&self, node: &str, labels: &Labels) -> (Vec<Offer<'_>>, bool) {
+        let is_here =
+            |place: &Value| ["", node].contains(&str_at(place, &["nodeName"])) && reaches(place, node, labels);
+        let generation = |spec: &Value| i64_at(spec, &["pool", "generation"]).unwrap_or(0);
+        let (mut found, mut is_all) = (BTreeMap::new(), true);
+        for spec in
+            self.specs(self.by_node.get(node)).chain(self.specs(self.by_node.get(""))).filter(|spec| is_here(spec))
+        {
+            let generations = self.specs(self.by_pool.get(&pool(spec))).map(generation);
+            if generations.clone().any(|other| other > generation(spec)) {
+                continue;
+            }
+            if spec["pool"]["resourceSliceCount"] != generations.filter(|other| *other == generation(spec)).count() {
+                is_all = false;
+                continue;
+            }
+            for device in list_at(spec, &["devices"]).iter().filter(|device| is_here(device)) {
+                let id = [str_at(spec, &["driver"]), str_at(spec, &["pool", "name"]), str_at(device, &["name"])];
+                let place = if spec["perDeviceNodeSelection"] == true { device } else { spec };
+                found.insert(id, Offer { id: id.map(String::from), device, place });
+            }
+        }
+        (found.into_values().collect(), is_all)
+    }
+}
+
+impl Offer<'_> {
+    /// By its whole name, of which a driver may leave its own domain out.
+    pub fn attribute(&self, name: &str) -> Option<&Value> {
+        let all = &self.device["attributes"];
+        all.get(name).or_else(|| all.get(name.strip_prefix(&self.id[0])?.strip_prefix('/')?))
+    }
+
+    /// A field for which it is given to nobody: without regard to that, it would be given out beyond what it has, or before it is ready.
+    pub fn unsupported(&self) -> Option<&'static str> {
+        let fields =
+            ["consumesCounters", "allowMultipleAllocations", "bindingConditions", "nodeAllocatableResourceMappings"];
+        fields.into_iter().find(|field| match &self.device[field] {
+            Value::Array(items) => !items.is_empty(),
+            Value::Object(members) => !members.is_empty(),
+            other => other == true,
+        })
+    }
+
+    /// Whether a request bears its taints.
+    pub fn is_tolerated(&self, request: &Value) -> bool {
+        let bears = |toleration: &Value, taint: &Value| {
+            let agrees = |field: &str| ["", str_at(taint, &[field])].contains(&str_at(toleration, &[field]));
+            let is_equal = str_at(toleration, &["value"]) == str_at(taint, &["value"]);
+            agrees("key") && agrees("effect") && (toleration["operator"] == "Exists" || is_equal)
+        };
+        let mut hard = list_at(self.device, &["taints"])
+            .iter()
+            .filter(|taint| taint["effect"] == "NoSchedule" || taint["effect"] == "NoExecute");
+        hard.all(|taint| list_at(request, &["tolerations"]).iter().any(|toleration| bears(toleration, taint)))
+    }
+}

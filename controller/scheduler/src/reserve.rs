@@ -1,0 +1,72 @@
+//! Pods with claims of devices: they go to the first node, in their strategy's order, on which all claims can be met. No other pod comes here.
+
+use crate::class::Strategy;
+use crate::devices::{ClaimWrite, Search};
+use crate::explain::{explain, without};
+use crate::ids::{ClassId, NodeId, PodId};
+use crate::reading::Part;
+use crate::storage::Lack;
+use crate::{Decision, Key, Scheduler, choice};
+use skiff_api::devices::is_reserved;
+
+impl Scheduler {
+    pub(crate) fn choose_with_devices(
+        &self,
+        class: ClassId,
+        random: &mut dyn FnMut() -> u64,
+    ) -> Result<NodeId, String> {
+        let (state, class) = (&self.state, &self.state.classes[class]);
+        let nowhere = |why: String| without(state.nodes.present.len(), &Lack::Devices(why));
+        let mut search = Search::new(&self.devices, &class.facts.devices).map_err(nowhere)?;
+        let home = state.home(class);
+        let nodes = state.nodes.iter().filter(|(id, _)| home.is_none_or(|home| home == *id));
+        let mut nodes: Vec<_> = nodes
+            .filter_map(|(id, node)| Some((choice::evaluate(state, class, id, node, Part::All)?, id, node)))
+            .collect();
+        match class.facts.strategy {
+            Strategy::Best => nodes.sort_by_key(|(score, ..)| *score),
+            Strategy::RoundRobin => nodes.sort_by_key(|(.., node)| Some(&node.name) <= self.last.as_ref()),
+            Strategy::Random => nodes.sort_by_cached_key(|_| random()),
+        }
+        for (_, id, node) in nodes {
+            if search.on(node).map_err(nowhere)?.is_some() {
+                return Ok(id);
+            }
+        }
+        Err(std::iter::once(explain(state, class)).chain(search.remarks()).collect::<Vec<_>>().join(" "))
+    }
+
+    /// Keeps from all others the devices that a pod gets on the node that was chosen for it.
+    pub(crate) fn promise(&mut self, pod: PodId, node: NodeId) {
+        let pod = &self.pods[pod];
+        let claims = &self.state.classes[pod.class].facts.devices;
+        if claims.is_empty() {
+            return;
+        }
+        let found = Search::new(&self.devices, claims).and_then(|mut search| search.on(&self.state.nodes.slab[node]));
+        for (claim, allocation) in found.into_iter().flatten().flatten() {
+            self.devices.promise(&claim, &pod.key, allocation);
+        }
+    }
+
+    /// What a decision of the last round means for claims. Before a binding, all of the pod's are reserved for it. A pod that fits nowhere lets go of what
+    /// an attempt before left it: that may be what holds it to a node.
+    pub fn claim_writes(&self, decision: &Decision) -> Vec<ClaimWrite> {
+        let (Decision::Bind { pod, uid, .. } | Decision::Unschedulable { pod, uid, .. }) = decision else {
+            return Vec::new();
+        };
+        if self.devices.claims.is_empty() {
+            return Vec::new();
+        }
+        let find = |key: &Key| self.by_key.get(key).map(|id| &self.pods[*id]);
+        let binds = matches!(decision, Decision::Bind { .. });
+        let write = |key: &Key| {
+            let claim = self.devices.claims.get(key)?;
+            let is_left = claim.promise.as_ref().is_some_and(|(to, _)| to == pod || find(to).is_none());
+            let allocation = binds.then(|| claim.allocation().clone());
+            (binds || is_left || is_reserved(&claim.object.json, uid))
+                .then(|| ClaimWrite { claim: claim.object.identity.clone(), allocation })
+        };
+        find(pod).into_iter().flat_map(|pod| &self.state.classes[pod.class].facts.devices).filter_map(write).collect()
+    }
+}

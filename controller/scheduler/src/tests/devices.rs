@@ -1,0 +1,228 @@
+//! Pods with claims of devices: which they get, and that none is given twice whatever becomes of a write.
+
+use super::*;
+use skiff_api::devices::{PROTECTION, held};
+use skiff_api::patch::merge_patch;
+
+const NONE: &str = "cannot allocate all claims";
+
+struct Site {
+    view: View,
+    scheduler: Scheduler,
+    /// Versions of objects, and the time.
+    count: u64,
+    /// Of the last round, with their pods.
+    writes: Vec<(String, ClaimWrite)>,
+}
+
+/// On n2: `a` on one bus, `b` and `c` on another; each has more memory than the one before.
+fn slice(more: Value) -> Value {
+    let devices = [("a", 0, 1), ("b", 1, 2), ("c", 1, 3)].map(|(name, bus, n)| {
+        json!({"name": name, "attributes": {"bus": {"int": bus}, "o.io/v": {"version": format!("1.{n}.0")}}, "capacity": {"memory": {"value": format!("{n}Gi")}}})
+    });
+    let spec =
+        json!({"driver": "x.io", "nodeName": "n2", "pool": {"name": "p", "resourceSliceCount": 1}, "devices": devices});
+    json!({"spec": merge_patch(&spec, &more).unwrap()})
+}
+
+fn way(name: &str, more: Value) -> Value {
+    merge_patch(&json!({"name": name, "deviceClassName": "gpu"}), &more).unwrap()
+}
+
+fn exactly(all: &[Value]) -> Value {
+    let requests =
+        all.iter().enumerate().map(|(n, one)| json!({"name": format!("r{n}"), "exactly": way("", one.clone())}));
+    json!({"requests": requests.collect::<Vec<_>>()})
+}
+
+fn such(expression: &str) -> Value {
+    json!({"selectors": [{"cel": {"expression": expression}}]})
+}
+
+impl Site {
+    fn new(slices: &[Value]) -> Site {
+        let mut site =
+            Site { view: view(&three(), &[]), scheduler: Scheduler::default(), count: 0, writes: Vec::new() };
+        site.scheduler.reset(&site.view);
+        site.put("deviceclasses", "gpu", json!({"spec": such("device.driver == 'x.io'")}));
+        slices.iter().enumerate().for_each(|(n, more)| site.put("resourceslices", &n.to_string(), slice(more.clone())));
+        site
+    }
+
+    fn put(&mut self, plural: &str, name: &str, mut object: Value) {
+        self.count += 1;
+        object["metadata"]["resourceVersion"] = self.count.to_string().into();
+        let group = if matches!(plural, "pods" | "nodes") { "" } else { "resource.k8s.io" };
+        let key = Key::new(if matches!(plural, "pods" | "resourceclaims") { "d" } else { "" }, name);
+        let change =
+            self.view.apply(&Resource::new(group, "v1", plural), &key, Some(object.to_string().as_bytes())).unwrap();
+        self.scheduler.update(&self.view, &[change]);
+    }
+
+    fn pod(&mut self, name: &str, claim: &str) {
+        self.put(
+            "pods",
+            name,
+            pod(name, "1", json!({"priority": 1, "resourceClaims": [{"name": "g", "resourceClaimName": claim}]})),
+        );
+    }
+
+    /// A claim, and a pod of its name.
+    fn wants(&mut self, name: &str, devices: Value) {
+        self.put(
+            "resourceclaims",
+            name,
+            json!({"metadata": {"finalizers": [PROTECTION]}, "spec": {"devices": devices}}),
+        );
+        self.pod(name, name);
+    }
+
+    #[track_caller]
+    fn decides(&mut self, expect: &[&str]) {
+        self.count += 1;
+        self.writes.clear();
+        let mut got = Vec::new();
+        for decision in self.scheduler.place(Duration::from_secs(self.count * 11), usize::MAX, &mut || 1) {
+            let writes = self.scheduler.claim_writes(&decision);
+            let devices: String =
+                writes.iter().flat_map(|one| &one.allocation).flat_map(held).map(|[.., name]| name).collect();
+            let (uid, words) = match decision {
+                Decision::Bind { uid, node, .. } => (uid, format!("{node}({devices})")),
+                Decision::Preempt { uid, node, .. } => (uid, format!("room on {node}")),
+                Decision::Unschedulable { uid, message, .. } | Decision::Failed { uid, message, .. } => (uid, message),
+            };
+            self.writes.extend(writes.into_iter().map(|write| (uid.clone(), write)));
+            got.push(words);
+        }
+        assert!(
+            got.len() == expect.len() && got.iter().zip(expect).all(|(got, part)| got.contains(part)),
+            "{got:?}, not {expect:?}"
+        );
+    }
+
+    /// The claim after a write; None where that is refused.
+    fn write(&mut self, (pod, write): &(String, ClaimWrite)) -> Option<Value> {
+        let now = &self.view.resource_claims.get(&write.claim.key)?.json;
+        let next = merge_patch(now, &write.patch(now, pod, pod).ok()??.1).unwrap();
+        self.put("resourceclaims", &write.claim.key.name, next.clone());
+        Some(next)
+    }
+}
+
+#[track_caller]
+fn check(slices: &[Value], devices: Value, expect: &str) {
+    let mut site = Site::new(slices);
+    site.wants("p", devices);
+    site.decides(&[expect]);
+}
+
+#[test]
+fn selectors_see_attributes_and_capacity() {
+    for (expression, expect) in [
+        ("device.attributes['x.io'].bus == 1", "n2(b)"),
+        ("device.capacity['x.io'].memory.compareTo(quantity('2500Mi')) >= 0", "n2(c)"),
+        ("cel.bind(o, device.attributes['o.io'], o.v.isGreaterThan(semver('1.1.0')))", "n2(b)"),
+        ("!('y.io' in device.attributes)", "n2(a)"),
+        ("'bus' in device.attributes['y.io']", NONE),
+        ("device.attributes['x.io'].buss == 1", "request r0: CEL runtime error: no such key: buss"),
+        ("device.driver", "no bool"),
+        ("device.", "CEL compile error"),
+    ] {
+        check(&[json!({})], exactly(&[such(expression)]), expect);
+    }
+}
+
+#[test]
+fn requests_and_constraints_are_met_together() {
+    let one = &[json!({})];
+    let two = |constraint: Value| {
+        merge_patch(&exactly(&[json!({}), json!({})]), &json!({"constraints": [constraint]})).unwrap()
+    };
+    check(one, json!({}), "n1()");
+    check(one, exactly(&[json!({"count": 2})]), "n2(ab)");
+    check(one, exactly(&[json!({"count": 4})]), NONE);
+    check(one, exactly(&[json!({"allocationMode": "All"})]), "n2(abc)");
+    check(one, exactly(&[json!({}), such("device.attributes['x.io'].bus == 0")]), "n2(ba)");
+    check(one, two(json!({"matchAttribute": "x.io/bus"})), "n2(bc)");
+    check(one, two(json!({"matchAttribute": "x.io/bus", "requests": ["r1"]})), "n2(ab)");
+    check(one, two(json!({"matchAttribute": "x.io/none"})), NONE);
+    check(one, two(json!({"distinctAttribute": "x.io/bus"})), "n2(ab)");
+    let ways = [4, 2, 1].map(|count| way("w", json!({"count": count})));
+    check(one, json!({"requests": [{"name": "r", "firstAvailable": ways}]}), "n2(ab)");
+    check(one, exactly(&[json!({"deviceClassName": "fpga"})]), "device class fpga does not exist");
+    check(one, exactly(&[json!({"adminAccess": true})]), "adminAccess is not supported");
+    let many: Vec<_> = (0..20).map(|n| json!({"name": n.to_string()})).collect();
+    check(&[json!({"devices": many})], exactly(&vec![json!({}); 21]), "more combinations");
+}
+
+#[test]
+fn what_slices_offer() {
+    let any = || exactly(&[json!({})]);
+    let only = |more: Value| json!({"devices": [merge_patch(&json!({"name": "z"}), &more).unwrap()]});
+    check(&[json!({"driver": "y.io"})], any(), NONE);
+    check(&[json!({"nodeName": null, "allNodes": true})], any(), "n1(a)");
+    check(
+        &[json!({"nodeName": null, "perDeviceNodeSelection": true, "devices": [{"name": "z", "nodeName": "n3"}]})],
+        any(),
+        "n3(z)",
+    );
+    check(&[json!({}), json!({"pool": {"generation": 1}, "devices": [{"name": "z"}]})], any(), "n2(z)");
+    let half = || json!({"pool": {"resourceSliceCount": 2}});
+    check(&[half()], any(), NONE);
+    check(&[half(), half()], exactly(&[json!({"allocationMode": "All"})]), "n2(abc)");
+    check(&[only(json!({"consumesCounters": [{}]}))], any(), "Devices with consumesCounters are not supported");
+    let tainted = [only(json!({"taints": [{"key": "k", "effect": "NoSchedule"}]}))];
+    check(&tainted, any(), NONE);
+    check(&tainted, exactly(&[json!({"tolerations": [{"key": "k"}]})]), "n2(z)");
+}
+
+#[test]
+fn no_device_is_given_twice() {
+    let (mut site, two) = (Site::new(&[json!({})]), || exactly(&[json!({"count": 2})]));
+    site.wants("p", two());
+    site.decides(&["n2(ab)"]);
+    let unanswered = site.writes[0].clone();
+    site.scheduler.forget(&Key::new("d", "p"), "p", Duration::from_secs(9999));
+    site.scheduler.reset(&site.view);
+    site.wants("q", two());
+    site.pod("shares", "p");
+    site.decides(&["n2(ab)", NONE]);
+    site.write(&site.writes[0].clone()).unwrap();
+    assert_eq!(skiff_api::devices::users(&site.write(&unanswered).unwrap()).len(), 2);
+    // Another leader.
+    site.scheduler = Scheduler::default();
+    site.scheduler.reset(&site.view);
+    site.decides(&["n2(ab)", "n2(ab)", NONE]);
+    // The controller has taken them back.
+    site.wants("p", two());
+    site.decides(&["n2(ab)"]);
+    assert_eq!((site.write(&unanswered), site.writes[0].0.as_str()), (None, "q"));
+}
+
+#[test]
+fn a_pod_that_cannot_go_to_its_devices_lets_go_of_them() {
+    for is_written in [false, true] {
+        let mut site = Site::new(&[json!({}), json!({"nodeName": "n3", "pool": {"name": "q"}})]);
+        site.wants("p", exactly(&[json!({})]));
+        site.decides(&["n2(a)"]);
+        if is_written {
+            site.write(&site.writes[0].clone()).unwrap();
+        }
+        site.put("nodes", "n2", node("n2", "4", json!({"unschedulable": true})));
+        site.scheduler.forget(&Key::new("d", "p"), "p", Duration::ZERO);
+        site.decides(&[NONE]);
+        assert!(skiff_api::devices::users(&site.write(&site.writes[0].clone()).unwrap()).is_empty());
+        site.wants("p", exactly(&[json!({})]));
+        site.decides(&["n3(a)"]);
+    }
+}
+
+#[test]
+fn room_is_made_where_the_devices_are() {
+    let mut site = Site::new(&[json!({})]);
+    ["n1", "n2", "n3"].into_iter().for_each(|node| site.put("pods", node, pod(node, "4", json!({"nodeName": node}))));
+    site.wants("p", exactly(&[json!({})]));
+    site.decides(&["room on n2"]);
+    site.put("pods", "n2", json!({"status": {"phase": "Failed"}}));
+    site.decides(&["n2(a)"]);
+}
