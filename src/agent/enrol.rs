@@ -152,7 +152,9 @@ fn write(path: &PathBuf, text: &str) -> anyhow::Result<()> {
             std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        std::fs::rename(&unfinished, path)
+        std::fs::rename(&unfinished, path)?;
+        // Its name must be on the disk, too, before a server hears of it.
+        std::fs::File::open(path.parent().unwrap_or(path))?.sync_all()
     };
     run().with_context(|| format!("writing {}", path.display()))
 }
