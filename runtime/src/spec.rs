@@ -138,6 +138,12 @@ pub struct Mount {
     pub bidirectional: bool,
     /// Run no programs from it.
     pub no_exec: bool,
+    /// Set-user-ID programs on it gain nothing.
+    pub no_suid: bool,
+    /// Reading leaves times of access as they are.
+    pub no_atime: bool,
+    /// ... those of directories.
+    pub no_dir_atime: bool,
     /// Permit device files to be opened (off: they are inert).
     pub devices: bool,
     /// ... only those for the devices that every container has, where the kernel can tell them from others.

@@ -150,7 +150,9 @@ pub fn fd_path(fd: &impl AsRawFd) -> String {
 
 /// Changes flags (and propagation) of a mount and, if wanted, of all below it. Needs Linux 5.12.
 pub fn mount_setattr(mount: &impl AsRawFd, set: u64, propagation: u64, recursive: bool) -> io::Result<()> {
-    set_attributes(mount, libc::mount_attr { attr_set: set, attr_clr: 0, propagation, userns_fd: 0 }, recursive)
+    // How times of access are kept is one of several ways: the old one must be cleared.
+    let attr_clr = if set & libc::MOUNT_ATTR__ATIME == 0 { 0 } else { libc::MOUNT_ATTR__ATIME };
+    set_attributes(mount, libc::mount_attr { attr_set: set, attr_clr, propagation, userns_fd: 0 }, recursive)
 }
 
 /// Maps the owners of all files in a tree of [`clone_tree`] as a user namespace does (mount_setattr(2), "ID-mapped mounts").

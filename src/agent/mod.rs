@@ -89,6 +89,7 @@ fn pods_config(options: &Options, welcome: &Welcome, node_ips: &[IpAddr], capaci
         volumes_dir: options.data_dir.join("agent/volumes"),
         seccomp_dir: options.data_dir.join("agent/seccomp"),
         user_ranges: "/run/skiff-user-ranges".into(),
+        cdi_dirs: options.settings.cdi_spec_dir.clone(),
         log_dir: options.data_dir.join("logs"),
         node_name: options.node.clone(),
         host_ips: node_ips.iter().map(ToString::to_string).collect(),
@@ -114,6 +115,7 @@ fn answer(
     let (silenced, counted) = (link.clone(), outside.clone());
     let silencing = Arc::new(move |how_long| silenced.fall_silent(how_long));
     let counting = Arc::new(move || counted.answered());
+    let about = (about.0, about.1, Some(mounts.clone()));
     let answers = kubelet::Kubelet::new(&options.node, &options.data_dir, about, silencing, counting, checkup);
     let (measured, to) = (answers.clone(), link.clone());
     tokio::spawn(supervise::forever("usage", move || kubelet::tell_usage(measured.clone(), to.clone())));
@@ -159,7 +161,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let deps = PodsDeps {
         runtime: runtime.clone(),
         classes: Arc::new(requests::Classes(link.clone())),
-        devices: devices::start(&link, &options.settings.device_plugin_dir(&options.data_dir)),
+        devices: devices::start(&link, &options.settings.device_plugin_dir(&mounts.dir.0)),
+        claims: skiff_devices::Claims::open(dir.join("claims.json"), mounts.clone()),
         network: Arc::new(wiring::PodLinks(network.clone())),
         mounts: mounts.clone(),
         tokens: Arc::new(wiring::Tokens(link.clone())),

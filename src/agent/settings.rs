@@ -12,6 +12,9 @@ pub struct Settings {
     /// Where device plugins register [default: /var/lib/kubelet/device-plugins; with a --data-dir of one's own, agent/kubelet/device-plugins in that]
     #[arg(long, value_name = "DIR")]
     device_plugin_dir: Option<PathBuf>,
+    /// Where devices are described (Container Device Interface); of several, the last counts first
+    #[arg(long, value_name = "DIR", default_values = ["/etc/cdi", "/var/run/cdi"])]
+    pub cdi_spec_dir: Vec<PathBuf>,
     /// How many pods the scheduler sends here; 253 can have an address of their own
     #[arg(long, default_value_t = 110)]
     pub max_pods: u32,
@@ -44,14 +47,8 @@ impl Settings {
         }
     }
 
-    /// Plugins know one place. A node with a data directory of its own may not be the only one on its machine.
-    pub fn device_plugin_dir(&self, data_dir: &Path) -> PathBuf {
-        let above = if data_dir == Path::new("/var/lib/skiff") {
-            "/var/lib/kubelet".into()
-        } else {
-            data_dir.join("agent/kubelet")
-        };
-        self.device_plugin_dir.clone().unwrap_or_else(|| above.join("device-plugins"))
+    pub fn device_plugin_dir(&self, kubelet_dir: &Path) -> PathBuf {
+        self.device_plugin_dir.clone().unwrap_or_else(|| kubelet_dir.join("device-plugins"))
     }
 
     /// The options that give an agent these.
@@ -63,6 +60,7 @@ impl Settings {
         ];
         all.extend(self.pod_manifest_path.as_ref().map(|dir| format!("--pod-manifest-path={}", dir.display())));
         all.extend(self.device_plugin_dir.as_ref().map(|dir| format!("--device-plugin-dir={}", dir.display())));
+        all.extend(self.cdi_spec_dir.iter().map(|dir| format!("--cdi-spec-dir={}", dir.display())));
         all.extend(self.memory_throttling_factor.map(|share| format!("--memory-throttling-factor={share}")));
         all
     }

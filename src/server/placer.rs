@@ -9,7 +9,7 @@ use skiff_manager::{Leading, supervise};
 use skiff_reconcile::EventNote;
 use skiff_scheduler::{ClaimWrite, Decision, Scheduler};
 use skiff_view::{Change, Changes, Key, Resource};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// Of pods that reserve one claim at the same time, one succeeds in each attempt. Who is left waits for another turn.
@@ -21,13 +21,15 @@ pub struct Placer {
     client: Client,
     scheduler: Scheduler,
     heard: Heard,
+    /// Pods that let go of claims, for as long as that is being written.
+    letting_go: Vec<(Key, Weak<[ClaimWrite]>)>,
 }
 
 /// A decision that is to be carried out.
 pub struct Placing {
     leading: Leading,
     client: Client,
-    claims: Vec<ClaimWrite>,
+    claims: Arc<[ClaimWrite]>,
     pub decision: Decision,
 }
 
@@ -43,7 +45,7 @@ impl Placer {
     pub fn new(leading: Leading) -> Placer {
         let client = client(&leading);
         let heard = Heard { everything: true, ..Heard::default() };
-        Placer { leading, client, scheduler: Scheduler::default(), heard }
+        Placer { leading, client, scheduler: Scheduler::default(), heard, letting_go: Vec::new() }
     }
 
     /// News that is taken in at the next decisions.
@@ -68,13 +70,23 @@ impl Placer {
         }
         let outside = self.leading.api.outside();
         let decisions = self.scheduler.place(elapsed, room, &mut || outside.random());
-        let placing = |decision| Placing {
-            claims: self.scheduler.claim_writes(&decision),
-            leading: self.leading.clone(),
-            client: self.client.clone(),
-            decision,
-        };
-        decisions.into_iter().map(placing).collect()
+        self.letting_go.retain(|(_, writes)| writes.strong_count() > 0);
+        decisions.into_iter().filter_map(|decision| self.placing(decision, elapsed)).collect()
+    }
+
+    fn placing(&mut self, decision: Decision, elapsed: Duration) -> Option<Placing> {
+        let claims: Arc<[_]> = self.scheduler.claim_writes(&decision).into();
+        match &decision {
+            _ if claims.is_empty() => {}
+            Decision::Unschedulable { pod, .. } => self.letting_go.push((pod.clone(), Arc::downgrade(&claims))),
+            // The older write could come last, and leave it bound without its devices.
+            Decision::Bind { pod, uid, .. } if self.letting_go.iter().any(|(other, _)| other == pod) => {
+                self.scheduler.forget(pod, uid, elapsed);
+                return None;
+            }
+            _ => {}
+        }
+        Some(Placing { leading: self.leading.clone(), client: self.client.clone(), claims, decision })
     }
 
     pub fn learn(&mut self, outcome: Outcome, elapsed: Duration) {
@@ -119,7 +131,7 @@ struct Heard {
 impl Placing {
     /// What `leading` is to write.
     pub fn new(leading: Leading, decision: Decision) -> Placing {
-        Placing { client: client(&leading), leading, claims: Vec::new(), decision }
+        Placing { client: client(&leading), leading, claims: Arc::new([]), decision }
     }
 
     /// Writes the decision.

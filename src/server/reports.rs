@@ -37,7 +37,7 @@ pub fn pod_status(reported: &Value, before: &Value) -> Value {
     if let Some(conditions) = merged["conditions"].as_array_mut() {
         conditions.extend(others.cloned());
     }
-    for field in ["qosClass", "startTime"] {
+    for field in ["qosClass", "startTime", "resourceClaimStatuses"] {
         if merged[field].is_null() && !before[field].is_null() {
             merged[field] = before[field].clone();
         }

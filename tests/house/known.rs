@@ -31,6 +31,8 @@ pub const ELSEWHERE: &[(&str, &[&str])] = &[
     ("runtime/src/image/distribution.rs", &["errors"]),
     ("src/commands/bench/containers.rs", &[]),
     ("src/agent/streams.rs", &["Width", "Height"]),
+    // The kubelet's summary.
+    ("src/agent/kubelet/io.rs", &[]),
     // Snapshots of volumes, whose kinds users define.
     ("controller/drivers/src/snapshots.rs", &[]),
     ("controller/drivers/src/reclaim.rs", &["status.readyToUse", "spec.source.volumeHandle"]),

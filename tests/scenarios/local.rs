@@ -89,7 +89,7 @@ impl Local {
     }
 
     /// Mends links and processes, and waits until every node is Ready and every server answers for itself.
-    fn make_whole(&self, servers: usize, agents: usize) -> anyhow::Result<()> {
+    pub fn make_whole(&self, servers: usize, agents: usize) -> anyhow::Result<()> {
         let cluster = self.cluster()?;
         for node in cluster.host.status()?.nodes {
             cluster.host.heal(&node.name)?;

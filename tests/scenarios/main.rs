@@ -69,6 +69,7 @@ type Scenario = fn(&Local) -> anyhow::Result<()>;
 
 fn main() {
     csi::driver::maybe_run();
+    node::syncs::maybe_run();
     skiff_identity::install_crypto();
     // Namespaces, mounts and control groups need root; where everything must run, the lack of it is a failure.
     let root = nix::unistd::geteuid().is_root();

@@ -1,19 +1,26 @@
-//! Device plugins: programs that tell a node of its hardware, and what a container needs to use a piece of it.
+//! Device plugins and drivers: programs that tell a node of its hardware, and what a container needs to use a piece of it.
 //!
 //! ```text
 //!   registration  a plugin names its resource and its socket
 //!   plugin        what it is asked there
 //!   ledger        which container has which device: decides, and outlives the agent
 //!   devices       the node's handle on all of that
+//!   prepared      which pod has which ResourceClaim: decides, and outlives the agent
+//!   claims        what their drivers are asked
+//!   cdi           what the names that plugins and drivers answer with mean for a container
 //! ```
 //!
-//! Source: Kubernetes documentation, "Device Plugins". Deliberately absent: pods' objects, and containers.
+//! Source: Kubernetes documentation, "Device Plugins" and "Dynamic Resource Allocation". Deliberately absent: containers.
 
+pub mod cdi;
+mod claims;
 mod devices;
 mod ledger;
 pub mod pb;
 mod plugin;
+mod prepared;
 mod registration;
 
+pub use claims::Claims;
 pub use devices::{Devices, Offer};
 pub use ledger::Holder;

@@ -2,3 +2,8 @@
 #![allow(clippy::all, reason = "generated")]
 
 tonic::include_proto!("v1beta1");
+
+/// Those of `dra.proto`.
+pub mod dra {
+    tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1");
+}

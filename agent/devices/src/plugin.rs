@@ -63,11 +63,7 @@ impl Plugin {
 
     pub async fn allocate(&mut self, ids: Vec<String>) -> Result<Allocation, String> {
         let answer = ask("Allocate", self.client.allocate(IdsOfContainers { containers: vec![Ids { ids }] })).await?;
-        let answer = answer.containers.into_iter().next().ok_or("its plugin answered Allocate with nothing")?;
-        if !answer.cdi_devices.is_empty() || answer.annotations.keys().any(|key| key.starts_with("cdi.k8s.io/")) {
-            return Err("its plugin names CDI devices, which this node does not read; have it pass device files".into());
-        }
-        Ok(answer)
+        Ok(answer.containers.into_iter().next().ok_or("its plugin answered Allocate with nothing")?)
     }
 
     pub async fn pre_start(&mut self, ids: Vec<String>) -> Result<(), String> {

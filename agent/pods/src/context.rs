@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::desired::{Desired, PodEvent, Report};
 use crate::events::{Events, Occurrence};
+use crate::life::addresses::Addresses;
 use crate::life::allocation::Ledger;
 use crate::life::lease::{Lease, Leave};
 use crate::pressure::conditions::Strain;
@@ -34,6 +35,8 @@ pub struct PodsConfig {
     pub seccomp_dir: PathBuf,
     /// The file by which pods with `hostUsers: false` get different ids: the same for all nodes of a machine.
     pub user_ranges: PathBuf,
+    /// Where the specifications of CDI are; later ones count first.
+    pub cdi_dirs: Vec<PathBuf>,
     /// Container logs.
     pub log_dir: PathBuf,
     /// The node's name.
@@ -65,6 +68,8 @@ pub struct PodsDeps {
     pub classes: Arc<dyn RuntimeClasses>,
     /// What device plugins offer.
     pub devices: skiff_devices::Devices,
+    /// What drivers have prepared for ResourceClaims.
+    pub claims: Arc<skiff_devices::Claims>,
     /// Addresses.
     pub network: Arc<dyn PodNetwork>,
     /// Volumes of drivers and servers.
@@ -112,17 +117,18 @@ impl Context {
         Places { own, kubelet, kept: &self.config.volumes_dir, node: &self.config.node_name, volumes: &now.volumes }
     }
 
-    /// The addresses of a pod in the node's network, with a comma between.
-    pub fn host_ips(&self) -> Option<String> {
-        Some(self.config.host_ips.join(",")).filter(|all| !all.is_empty())
+    /// The addresses of a pod in the node's network.
+    pub fn host_ips(&self) -> Option<Addresses> {
+        Some(Addresses(self.config.host_ips.iter().filter_map(|one| one.parse().ok()).collect()))
+            .filter(|all| !all.0.is_empty())
     }
 
     /// What the node knows about a pod.
-    pub fn situation(&self, pod_ip: Option<&str>) -> Situation {
+    pub fn situation(&self, pod_ip: Option<&Addresses>) -> Situation {
         Situation {
             node_name: self.config.node_name.clone(),
             host_ips: self.config.host_ips.clone(),
-            pod_ips: pod_ip.into_iter().flat_map(|all| all.split(',')).map(str::to_owned).collect(),
+            pod_ips: pod_ip.map(Addresses::texts).unwrap_or_default(),
         }
     }
 

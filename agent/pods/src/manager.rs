@@ -66,7 +66,7 @@ impl Pods {
         };
         manager.recover().await?;
         let mut tasks = JoinSet::new();
-        let unknown = manager.ctx.deps.mounts.pods().into_iter().filter(|uid| !manager.pods.contains_key(uid));
+        let unknown = mounts::pods(&manager.ctx).into_iter().filter(|uid| !manager.pods.contains_key(uid));
         tasks.spawn(mounts::sweep(manager.ctx.clone(), unknown.collect()));
         tasks.spawn(reclaim::run(manager.ctx.clone(), directory.clone()));
         tasks.spawn(watcher::run(manager.ctx.clone(), directory.clone()));

@@ -57,6 +57,14 @@ pub async fn keep_drivers(cluster: &dyn Cluster, stays: impl Fn(&str) -> bool) -
     cluster.change(&path(cluster), "", patch).await
 }
 
+/// The node has no devices but those of these drivers. One that comes back offers its own again.
+pub async fn keep_slices(cluster: &dyn Cluster, drivers: &[String]) -> Result<(), String> {
+    let others: String = drivers.iter().map(|name| format!(",spec.driver!%3D{name}")).collect();
+    let path =
+        format!("/apis/resource.k8s.io/v1/resourceslices?fieldSelector=spec.nodeName%3D{}{others}", cluster.node());
+    cluster.delete(&path).await
+}
+
 /// Every attached volume that has a record is in use.
 pub async fn in_use(cluster: &dyn Cluster, records: &Records) -> Result<(), String> {
     let patch = |node: &Value| {

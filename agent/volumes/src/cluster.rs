@@ -35,7 +35,7 @@ impl dyn Cluster {
     }
 
     /// Null for what is not there.
-    pub(crate) async fn find(&self, path: &str) -> Result<Value, String> {
+    pub async fn find(&self, path: &str) -> Result<Value, String> {
         match self.request("GET", path.into(), Value::Null).await? {
             (404, _) => Ok(Value::Null),
             answer => document("GET", path, answer),
@@ -44,6 +44,10 @@ impl dyn Cluster {
 
     pub(crate) async fn post(&self, path: &str, object: Value) -> Result<Value, String> {
         document("POST", path, self.request("POST", path.into(), object).await?)
+    }
+
+    pub(crate) async fn delete(&self, path: &str) -> Result<(), String> {
+        document("DELETE", path, self.request("DELETE", path.into(), Value::Null).await?).map(drop)
     }
 
     /// Patches an object, or what stands `below` it, as it was when `patch` saw it. A request that was given up and arrives late therefore undoes nothing.

@@ -19,12 +19,14 @@ mod paths;
 mod publish;
 mod records;
 mod registry;
+mod stats;
 pub mod terms;
 mod wanted;
 
 pub use cluster::Cluster;
 pub use mounts::Mounts;
 pub use paths::{KUBELET_DIR, KubeletDir};
+pub use stats::VolumeStats;
 pub use wanted::{Ownership, Source, Wanted};
 
 /// The messages and services of drivers.

@@ -10,14 +10,15 @@ use crate::csi::{
 use crate::paths::{KubeletDir, aside, is_mounted, make};
 use crate::publish::{self, Publication, RESERVED};
 use crate::records::{Record, Records, lock};
-use crate::registry::{Driver, Registry};
+use crate::registry::{Driver, Registry, Sort};
+use crate::stats::{self, VolumeStats};
 use crate::terms::{Driven, size_bytes, texts};
 use crate::wanted::{Ownership, Source, Wanted};
 use crate::{announce, growth, nfs};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Map, Value, json};
 use skiff_api::meta;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +34,7 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 /// The volumes of a node.
 pub struct Mounts {
     pub dir: KubeletDir,
-    cluster: Arc<dyn Cluster>,
+    pub cluster: Arc<dyn Cluster>,
     registry: Arc<Registry>,
     records: Records,
     /// By driver and handle.
@@ -54,7 +55,7 @@ impl Mounts {
     /// Finds drivers and tells the cluster of volumes that are free, for ever.
     pub async fn run(self: Arc<Self>) {
         for record in self.records.find(|record| record.published) {
-            tokio::spawn(self.clone().follow_size(record));
+            self.follow(record);
         }
         if self.dir.0.join("plugins").exists() {
             self.freed.notify_one();
@@ -81,10 +82,23 @@ impl Mounts {
         connect(&self.registry.get(driver).await?.socket).await
     }
 
+    /// The same to a driver of devices.
+    pub async fn connect_for_devices(&self, driver: &str) -> Result<UnixStream, String> {
+        connect(&self.registry.find(Sort::Devices, driver).await?.socket).await
+    }
+
+    /// How full the volumes of claims are, each once.
+    pub async fn stats(&self) -> Vec<VolumeStats> {
+        let by_claim: BTreeMap<_, _> =
+            self.records.find(|one| one.published).into_iter().map(|one| (one.claim.clone(), one)).collect();
+        let asked = by_claim.into_values().map(|record| stats::ask(&self.registry, record));
+        futures_util::future::join_all(asked).await.into_iter().flatten().collect()
+    }
+
     /// Mounts a volume at its target. What a failure leaves goes with [`Mounts::tear_down`].
     pub async fn set_up(self: &Arc<Self>, pod: &Pod, wanted: &Wanted, read_only: bool) -> Result<Ownership, String> {
         let pod_uid = pod.metadata.uid.clone().unwrap_or_default();
-        let mut record = Record { target: wanted.target(&pod_uid), pod_uid, ..Record::default() };
+        let mut record = Record { target: wanted.target(&pod_uid), pod_uid, read_only, ..Record::default() };
         record.driver = match wanted.source.clone() {
             Source::Nfs(source, options) => {
                 record.handle.clone_from(&record.target);
@@ -102,6 +116,8 @@ impl Mounts {
         (record.handle, record.staging) = (request.volume_id.clone(), request.staging_target_path.clone());
         let claim = wanted.driven().and_then(|volume| volume.spec.claim_ref.clone());
         record.claim = claim.and_then(|claim| claim.namespace.zip(claim.name));
+        let name = pod.metadata.namespace.clone().zip(pod.metadata.name.clone());
+        record.republish = name.filter(|_| object["spec"]["requiresRepublish"] == true);
         let attached = wanted.driven().filter(|_| object["spec"]["attachRequired"] != false);
         if let Some(volume) = attached {
             let attachment = self.attachment(volume, ATTACH_MAX).await?;
@@ -117,7 +133,7 @@ impl Mounts {
         self.publish(&driver, wanted, request).await?;
         if !std::mem::replace(&mut record.published, true) {
             self.records.keep(&record).await?;
-            tokio::spawn(self.clone().follow_size(record.clone()));
+            self.follow(record.clone());
         }
         Ok(match self.records.of_volume(&record).len() {
             _ if !gives || read_only => Ownership::Leave,
@@ -277,6 +293,62 @@ impl Mounts {
             self.freed.notify_one();
         }
         Ok(())
+    }
+
+    fn follow(self: &Arc<Self>, record: Record) {
+        tokio::spawn(self.clone().follow_size(record.clone()));
+        tokio::spawn(self.clone().keep_published(record));
+    }
+
+    /// For a driver that renews what is in a volume: soon at first, for no agent may have done so for long, then once a minute. A failure takes nothing away.
+    async fn keep_published(self: Arc<Self>, record: Record) {
+        let Some((namespace, pod)) = &record.republish else { return };
+        let (mut pause, mut has_failed) = (LOOK_EVERY, false);
+        loop {
+            pause = RETRY_MAX.min(pause * 2);
+            sleep(pause).await;
+            let _turn = self.turn(&record).await;
+            if self.records.find(|other| *other == record).is_empty() {
+                return;
+            }
+            let done = Box::pin(self.republish(&record, namespace, pod)).await;
+            if let (false, Err(why)) = (std::mem::replace(&mut has_failed, done.is_err()), done) {
+                self.cluster.warn(
+                    "FailedRepublish",
+                    format!("publishing the volume {} of the pod {namespace}/{pod} again: {why}", record.handle),
+                );
+            }
+        }
+    }
+
+    /// With the secrets and tokens of now.
+    async fn republish(&self, record: &Record, namespace: &str, pod: &str) -> Result<(), String> {
+        let pod = self.cluster.find(&format!("/api/v1/namespaces/{namespace}/pods/{pod}")).await?;
+        if meta::uid(&pod) != record.pod_uid {
+            return Ok(());
+        }
+        let pod: Pod = skiff_api::read::read(pod.to_string().as_bytes()).map_err(|error| error.to_string())?;
+        let claimed = record
+            .claim
+            .as_ref()
+            .and_then(|(namespace, claim)| Wanted::of_claim(&self.cluster.volume(namespace, claim)?));
+        let inline: Vec<_> =
+            pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(Wanted::of_pod).collect();
+        let wanted = claimed
+            .into_iter()
+            .chain(inline)
+            .find(|one| one.target(&record.pod_uid) == record.target)
+            .ok_or("its object is gone")?;
+        let driver = self.registry.get(&record.driver).await?;
+        let object = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await?;
+        let Publication { mut request, secret, .. } = publish::plan(&pod, &wanted, &object, &driver.can)?;
+        (request.readonly, request.secrets) = (record.read_only, self.cluster.secrets(secret.as_ref()).await?);
+        if let Some(volume) = wanted.driven().filter(|_| record.attachment.is_some()) {
+            request.publish_context =
+                texts(&self.attachment(volume, Duration::ZERO).await?["status"]["attachmentMetadata"]);
+        }
+        self.add_tokens(&pod, &object, &mut request).await?;
+        self.publish(&driver, &wanted, request).await
     }
 
     /// Has a volume grow with its object, for as long as the record is there.

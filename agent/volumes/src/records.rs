@@ -25,6 +25,9 @@ pub struct Record {
     pub attachment: Option<(String, String)>,
     /// Namespace and name.
     pub claim: Option<(String, String)>,
+    /// Namespace and name of its pod, where the driver wants to publish it again and again.
+    pub republish: Option<(String, String)>,
+    pub read_only: bool,
     /// The driver has mounted it.
     pub published: bool,
 }

@@ -1,4 +1,5 @@
 //! Which drivers the node has: those that answer at `plugins/NAME/csi.sock`, and those that a registrar names at a socket in `plugins_registry`.
+//! Drivers of devices register there too.
 //!
 //! Each socket has a task of its own, so one that never answers holds up no other.
 
@@ -31,15 +32,24 @@ const SOCKETS_MAX: usize = 64;
 
 /// What a node service says that it can do.
 pub const STAGE_UNSTAGE_VOLUME: i32 = 1;
+pub const GET_VOLUME_STATS: i32 = 2;
 pub const EXPAND_VOLUME: i32 = 3;
 pub const SINGLE_NODE_MULTI_WRITER: i32 = 5;
 pub const VOLUME_MOUNT_GROUP: i32 = 6;
+
+/// What a driver is for.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Sort {
+    Volumes,
+    Devices,
+}
 
 #[derive(Clone)]
 pub struct Driver {
     pub name: String,
     pub socket: PathBuf,
     pub can: Capabilities,
+    pub sort: Sort,
 }
 
 impl Driver {
@@ -68,13 +78,22 @@ impl Registry {
         Registry { dir, cluster, drivers: watch::Sender::default(), announcing: Mutex::default() }
     }
 
-    /// The driver of this name.
+    /// The CSI driver of this name.
     pub async fn get(&self, name: &str) -> Result<Driver, String> {
-        let find = |all: &BTreeMap<Socket, Driver>| all.values().find(|driver| driver.name == name).cloned();
+        self.find(Sort::Volumes, name).await
+    }
+
+    /// The newest: while a driver is replaced there may be two.
+    pub async fn find(&self, sort: Sort, name: &str) -> Result<Driver, String> {
+        let find = |all: &BTreeMap<Socket, Driver>| {
+            let named = all.iter().filter(|(_, driver)| driver.sort == sort && driver.name == name);
+            named.max_by_key(|(socket, _)| socket.made).map(|(_, driver)| driver.clone())
+        };
+        let word = if sort == Sort::Volumes { "CSI" } else { "DRA" };
         let _ = timeout(START_MAX, self.drivers.subscribe().wait_for(|all| find(all).is_some())).await;
         find(&self.drivers.borrow()).ok_or_else(|| {
             format!(
-                "driver name {name} not found in the list of registered CSI drivers; see that its pod runs on this node"
+                "driver name {name} not found in the list of registered {word} drivers; see that its pod runs on this node"
             )
         })
     }
@@ -82,7 +101,8 @@ impl Registry {
     /// Follows the sockets, for ever.
     pub async fn run(self: Arc<Self>) {
         let (mut tasks, mut known) = (JoinSet::new(), BTreeMap::<Socket, AbortHandle>::new());
-        tasks.spawn(self.clone().withdraw());
+        tasks.spawn(self.clone().withdraw(Sort::Volumes));
+        tasks.spawn(self.clone().withdraw(Sort::Devices));
         loop {
             let found = sockets(&self.dir.0);
             known.extract_if(.., |socket, _| !found.contains(socket)).for_each(|(_, task)| task.abort());
@@ -95,17 +115,24 @@ impl Registry {
         }
     }
 
-    /// Takes drivers that are gone out of the CSINode, also those that went while no agent ran.
-    async fn withdraw(self: Arc<Self>) {
+    /// Takes drivers that are gone out of the CSINode, or their devices out of the cluster; also those that went while no agent ran.
+    async fn withdraw(self: Arc<Self>, sort: Sort) {
         let mut drivers = self.drivers.subscribe();
         if self.dir.0.join("plugins").exists() {
             drivers.mark_changed();
         }
         while drivers.changed().await.is_ok() {
-            sleep(LOOK_EVERY).await;
+            sleep(if sort == Sort::Volumes { LOOK_EVERY } else { START_MAX }).await;
             let _turn = self.announcing.lock().await;
-            let stays = |name: &str| self.drivers.borrow().values().any(|driver| driver.name == name);
-            if announce::keep_drivers(&*self.cluster, stays).await.is_err() {
+            let names: Vec<_> =
+                self.drivers.borrow().values().filter(|one| one.sort == sort).map(|one| one.name.clone()).collect();
+            let told = match sort {
+                Sort::Volumes => {
+                    announce::keep_drivers(&*self.cluster, |name| names.iter().any(|one| one == name)).await
+                }
+                Sort::Devices => announce::keep_slices(&*self.cluster, &names).await,
+            };
+            if told.is_err() {
                 drivers.mark_changed();
             }
         }
@@ -147,17 +174,20 @@ impl Registry {
     async fn register(&self, socket: &Socket, channel: Channel) -> Result<Option<PathBuf>, String> {
         if !socket.is_registrar {
             let name = ask("GetPluginInfo", IdentityClient::new(channel).get_plugin_info(Nothing {})).await?.name;
-            return self.admit(socket, name, socket.path.clone()).await.map(Some);
+            return self.admit(socket, Sort::Volumes, name, socket.path.clone()).await.map(Some);
         }
         let mut registrar = RegistrationClient::new(channel);
         let info = ask("GetInfo", registrar.get_info(registration::Nothing {})).await?;
-        if info.r#type != "CSIPlugin" {
-            return Ok(None);
-        }
+        let (sort, version) = match info.r#type.as_str() {
+            "CSIPlugin" => (Sort::Volumes, "1."),
+            "DRAPlugin" => (Sort::Devices, "1.DRAPlugin"),
+            _ => return Ok(None),
+        };
         let endpoint = if info.endpoint.is_empty() { socket.path.clone() } else { self.dir.here(&info.endpoint) };
-        let admitted = match info.supported_versions.iter().any(|one| one.trim_start_matches('v').starts_with("1.")) {
-            true => self.admit(socket, info.name, endpoint).await,
-            false => Err("it does not speak version 1 of CSI".to_owned()),
+        let admitted = match info.supported_versions.iter().any(|one| one.trim_start_matches('v').starts_with(version))
+        {
+            true => self.admit(socket, sort, info.name, endpoint).await,
+            false => Err(format!("it does not speak version 1 of the protocol of a {}", info.r#type)),
         };
         let error = admitted.clone().err().unwrap_or_default();
         let status = RegistrationStatus { plugin_registered: admitted.is_ok(), error };
@@ -167,15 +197,21 @@ impl Registry {
     }
 
     /// The driver is known here before the cluster hears of it: volumes are unmounted without any server.
-    async fn admit(&self, socket: &Socket, name: String, endpoint: PathBuf) -> Result<PathBuf, String> {
+    async fn admit(&self, socket: &Socket, sort: Sort, name: String, endpoint: PathBuf) -> Result<PathBuf, String> {
         if name.len() > 63 || !names::dns1123_subdomain(&name.to_ascii_lowercase()).is_empty() {
             return Err(format!("{name:?} is no name of a driver: that is a domain name of at most 63 letters"));
         }
+        let keep = |can| {
+            let driver = Driver { name: name.clone(), socket: endpoint.clone(), can, sort };
+            self.drivers.send_modify(|all| drop(all.insert(socket.clone(), driver)));
+        };
+        if sort == Sort::Devices {
+            keep(Capabilities::default());
+            return Ok(endpoint);
+        }
         let mut node = NodeClient::new(over(connect(&endpoint).await?));
         let info: NodeGetInfoResponse = ask("NodeGetInfo", node.node_get_info(Nothing {})).await?;
-        let can = ask("NodeGetCapabilities", node.node_get_capabilities(Nothing {})).await?;
-        let driver = Driver { name: name.clone(), socket: endpoint.clone(), can };
-        self.drivers.send_modify(|all| drop(all.insert(socket.clone(), driver)));
+        keep(ask("NodeGetCapabilities", node.node_get_capabilities(Nothing {})).await?);
         let _turn = self.announcing.lock().await;
         announce::driver(&*self.cluster, &name, &info).await.map(|()| endpoint)
     }

@@ -296,16 +296,15 @@ fn open(path: &Path) -> io::Result<OwnedFd> {
 /// A volume as a tree that is not attached yet, with all its attributes, and what it goes on. `peers`: the mount namespace to which it may pass mounts.
 fn tree(volume: &Mount, peers: &OwnedFd) -> io::Result<(OwnedFd, Make)> {
     let (tree, make) = if volume.bidirectional { in_namespace(peers, || shared_copy(volume))? } else { copy(volume)? };
-    let mut attributes = 0;
-    if !volume.devices {
-        attributes |= libc::MOUNT_ATTR_NODEV;
-    }
-    if volume.no_exec {
-        attributes |= libc::MOUNT_ATTR_NOEXEC;
-    }
-    if volume.read_only && volume.recursive_read_only {
-        attributes |= libc::MOUNT_ATTR_RDONLY;
-    }
+    let attributes = [
+        (!volume.devices, libc::MOUNT_ATTR_NODEV),
+        (volume.no_exec, libc::MOUNT_ATTR_NOEXEC),
+        (volume.no_suid, libc::MOUNT_ATTR_NOSUID),
+        (volume.no_atime, libc::MOUNT_ATTR_NOATIME),
+        (volume.no_dir_atime, libc::MOUNT_ATTR_NODIRATIME),
+        (volume.read_only && volume.recursive_read_only, libc::MOUNT_ATTR_RDONLY),
+    ];
+    let attributes = attributes.iter().filter(|(is_set, _)| *is_set).fold(0, |all, (_, one)| all | one);
     let propagation = if volume.host_to_container || volume.bidirectional { 0 } else { libc::MS_PRIVATE };
     sys::mount_setattr(&tree, attributes, propagation, true)?;
     if volume.read_only {

@@ -6,11 +6,13 @@
 //!   summary     figures ─► /stats/summary          (JSON)
 //!   prometheus  figures ─► /metrics, /metrics/resource
 //!   cadvisor    control groups ─► /metrics/cadvisor
+//!   io          links, files, drivers ─► the rest of the summary, and volumes in /metrics
 //!   usage       figures ─► the servers, with heartbeats
 //! ```
 
 mod cadvisor;
 mod figures;
+mod io;
 mod prometheus;
 mod summary;
 mod usage;
@@ -28,6 +30,7 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use serde_json::{Value, json};
 use skiff_pods::{Directory, LogRange, LogRequest, PodsConfig, StreamError};
+use skiff_volumes::{Mounts, VolumeStats};
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -63,6 +66,7 @@ struct Inner {
     further: Router,
     data_dir: PathBuf,
     pods: Directory,
+    mounts: Option<Arc<Mounts>>,
     settings: Value,
     rates: Rates,
 }
@@ -93,13 +97,13 @@ impl Kubelet {
     pub fn new(
         node: &str,
         data_dir: &std::path::Path,
-        (pods, settings): (Directory, Value),
+        (pods, settings, mounts): (Directory, Value, Option<Arc<Mounts>>),
         fall_silent: FallSilent,
         answered: Answered,
         further: Router,
     ) -> Kubelet {
         let (node, data_dir, rates) = (node.to_owned(), data_dir.to_owned(), Rates::default());
-        Kubelet(Arc::new(Inner { node, fall_silent, answered, further, data_dir, pods, settings, rates }))
+        Kubelet(Arc::new(Inner { node, fall_silent, answered, further, data_dir, pods, mounts, settings, rates }))
     }
 
     pub fn pods(&self) -> &Directory {
@@ -138,6 +142,11 @@ impl Kubelet {
             .merge(self.0.further.clone())
     }
 
+    async fn volumes(&self) -> Vec<VolumeStats> {
+        let Some(mounts) = &self.0.mounts else { return Vec::new() };
+        mounts.stats().await
+    }
+
     /// The files of control groups are made by the kernel when they are read, which may take a moment.
     async fn figures(&self) -> Result<Figures, Refusal> {
         let kubelet = self.clone();
@@ -165,7 +174,8 @@ async fn pods(State(kubelet): State<Kubelet>) -> Response {
 
 async fn metrics(State(kubelet): State<Kubelet>) -> Response {
     let text = prometheus::own(&kubelet.0.node, &kubelet.0.pods.all(), (kubelet.0.answered)());
-    ([(CONTENT_TYPE, TEXT)], text).into_response()
+    let volumes = io::metrics(&kubelet.volumes().await);
+    ([(CONTENT_TYPE, TEXT)], text + &volumes).into_response()
 }
 
 async fn resource_metrics(State(kubelet): State<Kubelet>) -> Result<Response, Refusal> {
@@ -178,10 +188,19 @@ async fn container_metrics(State(kubelet): State<Kubelet>) -> Result<Response, R
     Ok(([(CONTENT_TYPE, TEXT)], text).into_response())
 }
 
-async fn stats(State(kubelet): State<Kubelet>) -> Result<Response, Refusal> {
+async fn stats(
+    State(kubelet): State<Kubelet>,
+    Query(query): Query<HashMap<String, String>>,
+) -> Result<Response, Refusal> {
     let figures = kubelet.figures().await?;
     let rates = kubelet.0.rates.of(&figures);
-    Ok(Json(summary::of(&kubelet.0.node, &figures, &rates)).into_response())
+    let summary = summary::of(&kubelet.0.node, &figures, &rates);
+    if query.get("only_cpu_and_memory").is_some_and(|only| only == "true") {
+        return Ok(Json(summary).into_response());
+    }
+    let volumes = kubelet.volumes().await;
+    let whole = tokio::task::spawn_blocking(move || io::complete(summary, &kubelet.0.pods, &volumes)).await;
+    Ok(Json(whole.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")))?).into_response())
 }
 
 /// A container's log, by the options that `kubectl logs` has, too.
@@ -245,7 +264,7 @@ mod tests {
         let kubelet = Kubelet::new(
             "n1",
             std::path::Path::new("/"),
-            (Directory::default(), json!({"kubeletconfig": {}})),
+            (Directory::default(), json!({"kubeletconfig": {}}), None),
             Arc::new(|_| ()),
             Arc::new(|| [0, 0, 7, 0, 0, 0]),
             Router::new(),

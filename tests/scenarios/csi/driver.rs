@@ -160,7 +160,19 @@ impl Controller for Disks {
 #[tonic::async_trait]
 impl Node for Disks {
     async fn node_get_capabilities(&self, _: Request<Nothing>) -> Answer<Capabilities> {
-        Ok(can(&[1, 3]))
+        Ok(can(&[1, 2, 3]))
+    }
+
+    async fn node_get_volume_stats(
+        &self,
+        request: Request<NodeGetVolumeStatsRequest>,
+    ) -> Answer<NodeGetVolumeStatsResponse> {
+        let found = nix::sys::statvfs::statvfs(request.get_ref().volume_path.as_str()).map_err(std::io::Error::from)?;
+        let [total, available] =
+            [found.blocks(), found.blocks_free()].map(|blocks| (blocks * found.fragment_size()) as i64);
+        Ok(Response::new(NodeGetVolumeStatsResponse {
+            usage: vec![VolumeUsage { available, total, used: total - available, unit: 1 }],
+        }))
     }
 
     async fn node_get_info(&self, _: Request<Nothing>) -> Answer<NodeGetInfoResponse> {

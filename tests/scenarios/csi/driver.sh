@@ -51,7 +51,7 @@ NodeStageVolume)
     ;;
 NodePublishVolume)
     if mountpoint -q "$TARGET"; then
-        :
+        [ -n "$STAGING" ] || echo "$CONTEXT" >"$TARGET/again"
     elif [ -z "$STAGING" ]; then
         mkdir -p "$TARGET" && mount -t tmpfs inline "$TARGET" && echo "$CONTEXT" >"$TARGET/context"
     elif [ -e "$STAGING/device" ]; then

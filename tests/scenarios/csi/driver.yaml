@@ -47,4 +47,4 @@ stringData: {key: of-nodes}
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata: {name: inline.test}
-spec: {podInfoOnMount: true, volumeLifecycleModes: [Ephemeral], tokenRequests: [{audience: vault}]}
+spec: {requiresRepublish: true, podInfoOnMount: true, volumeLifecycleModes: [Ephemeral], tokenRequests: [{audience: vault}]}

@@ -104,6 +104,17 @@ impl<'l> Site<'l> {
 
 impl Drop for Site<'_> {
     fn drop(&mut self) {
+        // After a failure pods and volumes are left, which only a driver that behaves can end: it goes last.
+        for file in
+            fs::read_dir(&self.pool).into_iter().flatten().flatten().filter(|file| file.path().extension().is_some())
+        {
+            let _ = fs::remove_file(file.path());
+        }
+        if self.k.run(&format!("get namespace {}", self.name)).is_ok() {
+            let _ = self.k.local.make_whole(1, 2);
+            let _ = self.k.run("delete pv own --ignore-not-found --wait=false");
+            let _ = self.end();
+        }
         let _ = self.system.run("delete --ignore-not-found -f driver.yaml");
         let _ = self.k.run("delete storageclass moving mean pinned");
         let _ = self.k.run("uncordon a1 a2");

@@ -13,6 +13,7 @@ pub fn files(site: &Site<'_>) -> anyhow::Result<()> {
     site.create(&[claim("files", "moving", json!({})), pod("one", "a1", "files"), pod("two", "a1", "files")])?;
     let mount = site.within("one", "echo first > /data/file; grep /data /proc/mounts")?;
     ensure!(["/dev/loop", "ext4", "noatime"].iter().all(|part| mount.contains(part)), "{mount}");
+    figures(site)?;
     site.create(&[pod("three", "a2", "files")])?;
     site.told("three", "Multi-Attach error")?;
     site.k.run("delete pod one --timeout=60s")?;
@@ -31,6 +32,26 @@ pub fn files(site: &Site<'_>) -> anyhow::Result<()> {
     ensure!(site.within("three", "cat /data/file")? == "first");
     ensure!(site.read("forced").is_empty(), "it was taken from a node that had it mounted");
     copies(site)
+}
+
+/// The node tells how full the volume is, and what else its pod has of disks and the network.
+fn figures(site: &Site<'_>) -> anyhow::Result<()> {
+    let size: u64 =
+        site.within("one", "head -c 100000 /dev/urandom > /tmp/own; echo $(($(stat -f -c %b*%S /data)))")?.parse()?;
+    let line =
+        format!(r#"kubelet_volume_stats_capacity_bytes{{namespace="csi",persistentvolumeclaim="files"}} {size}"#);
+    site.k.will_say("get --raw /api/v1/nodes/a1/proxy/metrics", &[&line])?;
+    let is_it = |pod: &Value| {
+        let written = [&pod["containers"][0]["rootfs"], &pod["ephemeral-storage"]];
+        written.iter().all(|one| one["usedBytes"].as_u64() >= Some(100_000))
+            && pod["volume"][0]["capacityBytes"] == size
+            && pod["network"]["txBytes"].is_u64()
+    };
+    let has_it = |text: &str| {
+        serde_json::from_str::<Value>(text)
+            .is_ok_and(|all| all["pods"].as_array().is_some_and(|pods| pods.iter().any(is_it)))
+    };
+    site.k.until("get --raw /api/v1/nodes/a1/proxy/stats/summary", has_it).map(drop)
 }
 
 /// A snapshot has what was there then, a clone what is there now.
@@ -131,6 +152,7 @@ pub fn inline(site: &Site<'_>) -> anyhow::Result<()> {
         [r#"pod.name": "inline""#, "vault", "expirationTimestamp"].iter().all(|part| context.contains(part)),
         "{context}"
     );
+    site.k.will_say("exec inline -- cat /data/again", &["vault"])?;
     site.told("refused", "volumeLifecycleModes")?;
     site.create(&[claim("plain", "local-path", json!({})), pod("plain", "a1", "plain")])?;
     if site.within("plain", "if dd if=/dev/zero of=/data/much bs=1M count=9; then echo fits; fi")? == "fits" {

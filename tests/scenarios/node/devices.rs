@@ -51,6 +51,7 @@ impl DevicePlugin for Plugin {
                 host_path: "/dev/loop-control".into(),
                 permissions: "r".into(),
             }],
+            cdi_devices: vec![pb::CdiDevice { name: "example.com/thing=any".into() }],
             ..Default::default()
         };
         Ok(pb::Allocations { containers: vec![one] }.into())
@@ -89,7 +90,7 @@ fn start(node: &Node) -> anyhow::Result<Runtime> {
 
 fn user(node: &Node, name: &str) -> Value {
     let script = format!(
-        "echo $GOT $(cat /prepared) $(true </dev/given && echo r) $(true >/dev/given && echo w) >/out/{name}; sleep 9999"
+        "echo $GOT $(cat $BY_CDI) $(true </dev/given && echo r) $(true >/dev/given && echo w) >/out/{name}; sleep 9999"
     );
     let mut pod = node.pod(name, &script);
     pod["spec"]["containers"][0]["resources"] = json!({"limits": {RESOURCE: "1"}});
@@ -107,6 +108,10 @@ pub fn plugin(node: &Node) -> anyhow::Result<()> {
     wait_until("no plugin may speak for processors", || {
         Ok(block_on(register(node, "cpu")).is_err_and(|error| error.to_string().contains("DOMAIN/NAME")))
     })?;
+    node.local.file(
+        "cdi/thing.yaml",
+        "kind: example.com/thing\ndevices:\n- {name: any, containerEdits: {env: [BY_CDI=/prepared]}}",
+    )?;
     let plugin = start(node)?;
     has(RESOURCE, "3", "2")?;
     has("example.com/dongle", "4", "4")?;

@@ -1,8 +1,10 @@
 //! One node with a disk, pods and devices of its own: used, killed at any instant, cut off from power, and shut down.
 
+mod claims;
 mod devices;
 mod own;
 mod survival;
+pub mod syncs;
 
 use crate::busybox;
 use crate::local::{Local, SKIFF, block_on, wait_until};
@@ -27,10 +29,11 @@ pub fn all() -> anyhow::Result<()> {
     let node = Node { cluster: local.cluster()?, local };
     let run = || {
         node.join()?;
-        // First, while all that the node wrote as it joined is still on its way to the disk.
+        syncs::cut_at_each(&node).context("power cuts at syncs")?;
         survival::power_cuts(&node).context("power cuts")?;
         survival::kills(&node).context("kills")?;
         devices::plugin(&node).context("devices")?;
+        claims::driver(&node).context("claims of devices")?;
         own::classes(&node).context("runtime classes")?;
         own::statics(&node).context("static pods")?;
         own::shutdown(&node).context("shutdown")
@@ -41,7 +44,7 @@ pub fn all() -> anyhow::Result<()> {
 impl Node {
     /// Its data lie on a disk in a file. That is mounted in a namespace which a sleeper holds, the "machine", and anew when there is none.
     fn join(&self) -> anyhow::Result<()> {
-        for dir in ["data", "manifests", "out"] {
+        for dir in ["cdi", "data", "manifests", "out"] {
             std::fs::create_dir(self.path(dir))?;
         }
         let made = std::process::Command::new("mkfs.ext4").arg("-q").arg(self.path("disk")).arg("64M").output()?;
@@ -50,20 +53,24 @@ impl Node {
             [ -e machine ] || unshare --mount sh -ec 'mount -o loop disk data; sleep 9999 & echo $! >machine'
             exec nsenter --mount --target "$(cat machine)" "$@""#;
         let (host, dir) = (&self.cluster.host, self.local.dir());
-        let mut argv = ["sh", "-ec", script, dir, SKIFF, "agent", "--node-name", NAME, "--eviction-hard="]
-            .map(String::from)
-            .to_vec();
+        self.local.file(syncs::SEEN, "")?;
+        let own = std::env::current_exe()?.display().to_string();
+        let mut argv =
+            ["sh", "-ec", script, dir, &own, syncs::FLAG, dir, SKIFF, "agent", "--node-name", NAME, "--eviction-hard="]
+                .map(String::from)
+                .to_vec();
         argv.extend([
             format!("--server={}:6443", host.address("s1")?),
             format!("--node-ip={}", host.address(NAME)?),
             format!("--cgroup={}", host.cgroup(NAME)),
             format!("--data-dir={dir}/data"),
             format!("--pod-manifest-path={dir}/manifests"),
+            format!("--cdi-spec-dir={dir}/cdi"),
             format!("--device-plugin-dir={dir}/plugins"),
         ]);
         let env = [("SKIFF_TOKEN".to_owned(), self.local.run(&["token", "create"])?.trim().to_owned())].into();
         host.spawn(NodeSpec { name: NAME.into(), argv, env, log: self.path("a2.log") })?;
-        self.says(NODE, "KubeletReady")
+        Ok(())
     }
 
     fn path(&self, name: &str) -> PathBuf {

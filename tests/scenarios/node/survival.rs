@@ -64,6 +64,27 @@ fn lasting(node: &Node, name: &str, policy: &str) -> Value {
     pod
 }
 
+/// Ends the machine; `how` is for [`EXT4_IOC_SHUTDOWN`].
+pub fn cut(node: &Node, how: u32) -> anyhow::Result<()> {
+    node.cluster.host.kill(NAME, Signal::SIGKILL)?;
+    // An agent that has only just begun has none.
+    let groups = groups(node).unwrap_or_default();
+    let disk = std::fs::File::open(node.data()?)?;
+    ensure!(node.data()?.join("lost+found").exists(), "this is not the node's own disk");
+    // SAFETY: the call reads one word, which outlives it.
+    ensure!(unsafe { libc::ioctl(disk.as_raw_fd(), EXT4_IOC_SHUTDOWN, &how) } == 0, "the disk goes on");
+    drop(disk);
+    end([helpers(node, ""), vec![Pid::from_raw(node.machine()?)]].concat());
+    std::fs::remove_file(node.path("machine"))?;
+    let has_it = |device: &PathBuf| {
+        std::fs::read_to_string(device.join("loop/backing_file")).is_ok_and(|file| file.starts_with(node.local.dir()))
+    };
+    wait_until("the disk is let go", || Ok(!below(Path::new("/sys/block")).iter().any(has_it)))?;
+    // They would have gone with the kernel.
+    groups.iter().try_for_each(Cgroup::destroy)?;
+    Ok(())
+}
+
 pub fn power_cuts(node: &Node) -> anyhow::Result<()> {
     for how in [1_u32, 2] {
         let [always, once, gone] = ["always", "once", "gone"].map(|name| format!("{name}-{how}"));
@@ -72,22 +93,7 @@ pub fn power_cuts(node: &Node) -> anyhow::Result<()> {
             node.phase(name, "Running")?;
             node.wrote(name, "ran\n")?;
         }
-        node.cluster.host.kill(NAME, Signal::SIGKILL)?;
-        let groups = groups(node)?;
-        let disk = std::fs::File::open(node.data()?)?;
-        ensure!(node.data()?.join("lost+found").exists(), "this is not the node's own disk");
-        // SAFETY: the call reads one word, which outlives it.
-        ensure!(unsafe { libc::ioctl(disk.as_raw_fd(), EXT4_IOC_SHUTDOWN, &how) } == 0, "the disk goes on");
-        drop(disk);
-        end([helpers(node, ""), vec![Pid::from_raw(node.machine()?)]].concat());
-        std::fs::remove_file(node.path("machine"))?;
-        let has_it = |device: &PathBuf| {
-            std::fs::read_to_string(device.join("loop/backing_file"))
-                .is_ok_and(|file| file.starts_with(node.local.dir()))
-        };
-        wait_until("the disk is let go", || Ok(!below(Path::new("/sys/block")).iter().any(has_it)))?;
-        // They would have gone with the kernel.
-        groups.iter().try_for_each(Cgroup::destroy)?;
+        cut(node, how)?;
         node.delete(&format!("{PODS}/{gone}"))?;
         node.cluster.host.restart(NAME)?;
         node.wrote(&always, "ran\nran\n")?;
@@ -136,7 +142,7 @@ pub fn kills(node: &Node) -> anyhow::Result<()> {
 }
 
 /// Deletes all pods. Namespaces and mounts go with helpers, addresses with links.
-fn nothing_stays(node: &Node) -> anyhow::Result<()> {
+pub fn nothing_stays(node: &Node) -> anyhow::Result<()> {
     node.delete(PODS)?;
     let (data, machine) = (node.data()?, node.machine()?);
     wait_until("nothing is left of the pods", || {

@@ -21,6 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::caught::caught;
 use crate::context::{Context, now_ms};
+use crate::life::addresses::Addresses;
 use crate::life::allocation::Share;
 use crate::life::backoff::Backoff;
 use crate::life::lease;
@@ -37,8 +38,8 @@ use crate::spec::ephemeral;
 use crate::spec::huge_pages;
 use crate::spec::translate::{PodPaths, identity, stop_signal};
 use crate::steps::kill::{Killer, LEAST_AFTER_HOOK};
-use crate::steps::prepare;
 use crate::steps::start::{StartError, Started, Starter, target};
+use crate::steps::{mounts, prepare};
 use crate::storage::local_storage::Limits;
 use crate::streams::visible::Directory;
 
@@ -247,7 +248,7 @@ impl Actor {
         self.admit().await;
         self.take_stock();
         // Its record may be older than those of its volumes, or lost.
-        if self.observed.sandbox == Sandbox::None && self.ctx.deps.mounts.pods().contains(&identity(self.pod()).uid) {
+        if self.observed.sandbox == Sandbox::None && mounts::pods(&self.ctx).contains(&identity(self.pod()).uid) {
             self.observed.sandbox = Sandbox::Lost;
         }
         self.make_way().await;
@@ -377,7 +378,7 @@ impl Actor {
         self.observed.containers.entry(name.to_owned()).or_default()
     }
 
-    fn ip(&self) -> Option<String> {
+    fn ip(&self) -> Option<Addresses> {
         self.observed.ip.clone()
     }
 
@@ -517,7 +518,7 @@ impl Actor {
         let (ctx, pod, paths, ip, sender) =
             (self.ctx.clone(), self.pod().clone(), self.paths.clone(), self.ip(), self.sender.clone());
         tokio::spawn(async move {
-            let work = prepare::files(&ctx, &pod, &made, ip.as_deref(), &paths, first);
+            let work = prepare::files(&ctx, &pod, &made, ip.as_ref(), &paths, first);
             let result = caught("files", &identity(&pod).uid, work).await.flatten();
             let _ = sender.send(Event::Files { first, result }).await;
         });
@@ -615,7 +616,7 @@ impl Actor {
         let killer = Killer {
             ctx: self.ctx.clone(),
             pod: self.pod().clone(),
-            target: target(&self.ctx, &made, name, attempt, self.observed.ip.as_deref()),
+            target: target(&self.ctx, &made, name, attempt, self.observed.ip.as_ref()),
             container,
             grace: Duration::from_secs(grace_seconds),
             hook: !hurried,
@@ -629,7 +630,7 @@ impl Actor {
         let (Some(container), Some(made)) = (self.container(name), self.made.clone()) else { return };
         let seen = self.seen(name);
         let (attempt, restored) = (seen.attempt, (seen.started, seen.ready));
-        let target = target(&self.ctx, &made, name, attempt, self.observed.ip.as_deref());
+        let target = target(&self.ctx, &made, name, attempt, self.observed.ip.as_ref());
         let (sender, mut news) = mpsc::channel(4);
         let (events, owner) = (self.sender.clone(), name.to_owned());
         let task = tokio::spawn(async move {

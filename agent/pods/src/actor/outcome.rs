@@ -6,6 +6,7 @@ use skiff_runtime::Phase;
 
 use super::{Actor, CONFIG_RETRY_MS, Event, SETUP_FIRST_MS, SETUP_LONGEST_MS};
 use crate::context::now_ms;
+use crate::life::addresses::Addresses;
 use crate::life::backoff::Backoff;
 use crate::life::observed::{End, Exit, Sandbox, Stage, Volumes, container_id};
 use crate::life::plan::EVICTED;
@@ -131,7 +132,7 @@ impl Actor {
             Event::Sandbox(Ok((made, ip))) => {
                 self.set_made(made);
                 self.sandbox_backoff = Backoff::default();
-                let ip = ip.map(|all| all.iter().map(ToString::to_string).collect::<Vec<_>>().join(","));
+                let ip = ip.map(Addresses);
                 self.observed.sandbox = Sandbox::Ready { ip: ip.clone() };
                 let host = self.ctx.host_ips();
                 self.observed.ip = ip;

@@ -22,7 +22,7 @@ impl Actor {
         if self.quiet {
             return;
         }
-        let situation = self.ctx.situation(self.observed.shown_ip.as_deref());
+        let situation = self.ctx.situation(self.observed.shown_ip.as_ref());
         let status = status(self.pod(), &self.observed, &situation, &self.reported, now);
         let changed = status != self.reported;
         if changed || self.saved.as_ref() != Some(&self.observed) {
@@ -76,6 +76,7 @@ impl Actor {
             object: self.pod().clone(),
             start_ms: self.observed.start_ms,
             uid: identity(self.pod()).uid,
+            paths: self.paths.clone(),
             made: self.made.clone(),
             is_over: self.observed.end.is_some() || self.pod().metadata.deletion_timestamp.is_some(),
             is_torn_down: self.observed.sandbox == Sandbox::None,

@@ -1,5 +1,6 @@
 //! What becomes of a pod: what was seen of it, what is next, and what its status says. Functions of values.
 
+pub mod addresses;
 pub mod allocation;
 pub mod backoff;
 pub mod lease;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use serde::{Deserialize, Serialize};
 
+use crate::life::addresses::Addresses;
 use crate::life::allocation::Refusal;
 use crate::life::backoff::Backoff;
 
@@ -16,10 +17,9 @@ pub struct Observed {
     /// Namespaces and network.
     pub sandbox: Sandbox,
     /// Address in the pod network; none without a sandbox or with the host's network.
-    /// With both families they are two, with a comma between, as `status.podIPs` of the downward API has them.
-    pub ip: Option<String>,
+    pub ip: Option<Addresses>,
     /// Address that the status shows, also after the end.
-    pub shown_ip: Option<String>,
+    pub shown_ip: Option<Addresses>,
     /// Files that are made for it.
     pub volumes: Volumes,
     /// Init and main containers; their names are unique in a pod.
@@ -73,7 +73,7 @@ pub enum Sandbox {
     /// There.
     Ready {
         /// Its address; none when it uses the host's network.
-        ip: Option<String>,
+        ip: Option<Addresses>,
     },
     /// Could not be made.
     Failed {

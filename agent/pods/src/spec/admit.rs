@@ -67,14 +67,6 @@ pub fn refusal(pod: &Pod, allowed: &[String], host: Host) -> Option<End> {
     None
 }
 
-/// What the runtime has no means for: the sandbox is not made.
-pub fn unsupported(spec: &PodSpec) -> Result<(), String> {
-    if spec.resource_claims.iter().flatten().next().is_some() {
-        return Err("resourceClaims need dynamic resource allocation, which this node does not support".into());
-    }
-    Ok(())
-}
-
 /// Why a container cannot be made as it is asked for.
 pub fn unsupported_container(pod: &Pod, container: &Container) -> Result<(), String> {
     let own = container.security_context.as_ref();
@@ -225,16 +217,6 @@ mod tests {
 
     #[test]
     fn what_the_runtime_lacks() {
-        let check = |spec: Value, part: &str| {
-            let got = unsupported(pod(spec.clone()).spec.as_ref().unwrap());
-            match part {
-                "" => assert_eq!(got, Ok(())),
-                part => assert!(got.as_ref().is_err_and(|error| error.contains(part)), "{spec}: {got:?}"),
-            }
-        };
-        check(json!({"hostUsers": true}), "");
-        check(json!({"hostUsers": false}), "");
-        check(json!({"resourceClaims": [{"name": "gpu"}]}), "dynamic resource allocation");
         let container = |container: Value, part: &str| {
             let mut container = container;
             container["name"] = json!("c");

@@ -10,6 +10,7 @@ use skiff_runtime::{ContainerSpec, Device, ImageConfig, LogSpec, Mount, PodSpec,
 use crate::life::observed::container_id;
 use crate::spec::admit::has_own_users;
 use crate::spec::resources::{NodeCapacity, container_resources, oom_score_adj, pod_resources, qos_class};
+use crate::storage::mount_options;
 use crate::storage::volumes::{Content, Place};
 use crate::traits::{EnsuredImage, HostPort, PodIdentity};
 
@@ -77,7 +78,7 @@ pub fn host_ports(pod: &Pod) -> Vec<HostPort> {
 }
 
 /// Where the files of one pod are.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PodPaths {
     /// Hosts, resolver, termination messages, volumes, the record.
     pub dir: PathBuf,
@@ -226,9 +227,8 @@ impl Parts<'_> {
                 Content::Image(id) => id.clone(),
                 _ => String::new(),
             };
-            mounts.push(Mount {
+            let mut mount = Mount {
                 source: place.path.clone(),
-                layers: Vec::new(),
                 no_exec: !image.is_empty(),
                 image,
                 sub_path,
@@ -239,10 +239,17 @@ impl Parts<'_> {
                 bidirectional,
                 devices: privileged && matches!(place.content, Content::Host(_) | Content::Local(_)),
                 default_devices: matches!(place.content, Content::Empty | Content::Kept),
-            });
+                ..Mount::default()
+            };
+            mount_options::apply(&place.options, &mut mount);
+            mounts.push(mount);
         }
         // Outer ones before those inside them.
         mounts.sort_by_key(|mount| mount.target.split('/').filter(|part| !part.is_empty()).count());
+        Ok(self.with_own_files(mounts))
+    }
+
+    fn with_own_files(&self, mut mounts: Vec<Mount>) -> Vec<Mount> {
         let message = self.container.termination_message_path.clone().filter(|path| !path.is_empty());
         let message = message.unwrap_or_else(|| "/dev/termination-log".into());
         let files = [
@@ -256,7 +263,7 @@ impl Parts<'_> {
                 mounts.push(Mount { source, target, ..Mount::default() });
             }
         }
-        Ok(mounts)
+        mounts
     }
 }
 
@@ -354,8 +361,14 @@ mod tests {
         };
         let image =
             EnsuredImage { id: "sha256:0".into(), image_ref: String::new(), config, present: true, size_bytes: 0 };
-        let place =
-            Place { name: "v".into(), path: "/v".into(), tmpfs: None, content: Content::Empty, read_only: false };
+        let place = Place {
+            name: "v".into(),
+            options: Vec::new(),
+            path: "/v".into(),
+            tmpfs: None,
+            content: Content::Empty,
+            read_only: false,
+        };
         let paths = PodPaths::new(Path::new("/r"), Path::new("/l"), &identity(&pod));
         let env = [("A".to_owned(), "own".to_owned())];
         let container = &pod.spec.as_ref().unwrap().containers[0];

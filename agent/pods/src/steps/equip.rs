@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use skiff_devices::Holder;
+use skiff_devices::cdi::{self, Edits};
 use skiff_runtime::{ContainerSpec, Device, Mount, Pod as RuntimePod};
 
 use crate::context::Context;
@@ -10,6 +11,7 @@ use crate::spec::apparmor::{self, Wish};
 use crate::spec::huge_pages;
 use crate::spec::resources::amount;
 use crate::spec::translate::identity;
+use crate::storage::mount_options;
 
 /// Adds what the container is held to.
 pub fn confine(
@@ -35,10 +37,73 @@ pub fn confine(
     Ok(())
 }
 
-/// Adds what plugins say that it needs for its devices. Its own variables and mounts count before theirs.
+/// Adds what plugins and drivers say that it needs for its devices. Its own variables and mounts count before theirs.
 pub async fn devices(ctx: &Context, pod: &Pod, container: &Container, spec: &mut ContainerSpec) -> Result<(), String> {
-    let Some(limits) = container.resources.as_ref().and_then(|resources| resources.limits.as_ref()) else {
+    let mut names = of_plugins(ctx, pod, container, spec).await?;
+    for claim in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
+        names.extend(ctx.deps.claims.names(
+            &identity(pod).uid,
+            &claim.name,
+            claim.request.as_deref().unwrap_or_default(),
+        ));
+    }
+    if names.is_empty() {
         return Ok(());
+    }
+    let dirs = ctx.config.cdi_dirs.clone();
+    let all =
+        tokio::task::spawn_blocking(move || cdi::resolve(&dirs, &names)).await.map_err(|error| error.to_string())??;
+    all.into_iter().try_for_each(|edits| edit(container, edits, spec))?;
+    // Outer ones before those inside them.
+    spec.mounts.sort_by_key(|mount| std::path::Path::new(&mount.target).components().count());
+    Ok(())
+}
+
+fn edit(container: &Container, edits: Edits, spec: &mut ContainerSpec) -> Result<(), String> {
+    for variable in &edits.env {
+        let (name, value) =
+            variable.split_once('=').ok_or_else(|| format!("the CDI variable {variable:?} is not NAME=VALUE"))?;
+        if container.env.iter().flatten().all(|own| own.name != name) {
+            spec.env.push((name.into(), value.into()));
+        }
+    }
+    for given in edits.mounts {
+        let mut mount = Mount {
+            source: given.host_path.into(),
+            target: given.container_path,
+            default_devices: true,
+            ..Mount::default()
+        };
+        if let [option, ..] = mount_options::apply(&given.options, &mut mount)[..] {
+            return Err(format!(
+                "the CDI mount at {} has the option {option}, which this node does not support",
+                mount.target
+            ));
+        }
+        if spec.mounts.iter().all(|own| own.target != mount.target) {
+            spec.mounts.push(mount);
+        }
+    }
+    for node in edits.device_nodes {
+        let [read, write] = ['r', 'w'].map(|letter| node.permissions.is_empty() || node.permissions.contains(letter));
+        spec.devices.retain(|other| other.target != node.path);
+        spec.devices.push(Device { source: node.source()?, target: node.path, read, write });
+    }
+    // The specification leaves root's group out.
+    spec.security.groups.extend(edits.additional_gids.into_iter().filter(|gid| *gid != 0));
+    Ok(())
+}
+
+/// Gives the devices that they name in CDI.
+async fn of_plugins(
+    ctx: &Context,
+    pod: &Pod,
+    container: &Container,
+    spec: &mut ContainerSpec,
+) -> Result<Vec<String>, String> {
+    let mut names = Vec::new();
+    let Some(limits) = container.resources.as_ref().and_then(|resources| resources.limits.as_ref()) else {
+        return Ok(names);
     };
     let init = pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default();
     let is_init = init.iter().any(|one| one.name == container.name) && !is_sidecar(container);
@@ -47,6 +112,7 @@ pub async fn devices(ctx: &Context, pod: &Pod, container: &Container, spec: &mut
         let Some(count @ 1..) = amount(Some(limits), resource) else { continue };
         let given = ctx.deps.devices.give(&holder, resource, count as usize).await;
         let Some(given) = given.map_err(|why| format!("cannot allocate {resource}: {why}"))? else { continue };
+        names.extend(cdi::named(&given));
         let is_own = |name: &String| container.env.iter().flatten().any(|own| own.name == *name);
         spec.env.extend(given.envs.into_iter().filter(|(name, _)| !is_own(name)));
         for mount in given.mounts {
@@ -68,5 +134,5 @@ pub async fn devices(ctx: &Context, pod: &Pod, container: &Container, spec: &mut
             write: file.permissions.contains('w'),
         }));
     }
-    Ok(())
+    Ok(names)
 }

@@ -1,4 +1,4 @@
-//! Volumes that are mounted on the node: before their pod's sandbox is made, until after it has gone.
+//! Volumes that are mounted on the node, and claims of devices that are prepared on it: before their pod's sandbox is made, until after it has gone.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use skiff_volumes::{Ownership, Wanted};
 use crate::context::Context;
 use crate::spec::translate::identity;
 use crate::storage::fs_group::give;
+use crate::storage::mount_options;
 use crate::storage::volumes::{Content, Place};
 
 const RETRY: Duration = Duration::from_secs(10);
@@ -21,6 +22,14 @@ pub async fn set_up(ctx: &Context, pod: &Pod, places: &[Place]) -> Result<(), St
         dir.share()?;
     }
     for place in places {
+        let ignored = mount_options::apply(&place.options, &mut Default::default()).join(",");
+        if !ignored.is_empty() {
+            let message = format!(
+                "The mountOptions {ignored} of the volume {:?} have no effect on a directory; give them to its file system on the node",
+                place.name
+            );
+            ctx.event(pod, None, true, "IgnoredMountOptions", message).await;
+        }
         let Content::Mounted(wanted) = &place.content else { continue };
         let told = |why: &str| format!("MountVolume.SetUp failed for volume {:?} : {why}", wanted.name);
         // A pod may name one claim twice.
@@ -48,20 +57,28 @@ async fn mount(ctx: &Context, pod: &Pod, wanted: &Wanted, place: Place) -> Resul
 
 /// When nothing of the pod runs any more.
 pub async fn tear_down(ctx: &Context, pod: &Pod) -> Result<(), String> {
-    let undone = ctx.deps.mounts.tear_down(&identity(pod).uid).await;
-    if let Err(why) = &undone {
-        ctx.event(pod, None, true, "FailedUnmount", why.clone()).await;
+    let uid = identity(pod).uid;
+    let (unmounted, unprepared) = tokio::join!(ctx.deps.mounts.tear_down(&uid), ctx.deps.claims.unprepare(&uid));
+    for (reason, outcome) in [("FailedUnmount", &unmounted), ("FailedUnprepareDynamicResources", &unprepared)] {
+        if let Err(why) = outcome {
+            ctx.event(pod, None, true, reason, why.clone()).await;
+        }
     }
-    undone
+    unmounted.and(unprepared)
+}
+
+/// The uids of the pods for which something may be left to undo.
+pub fn pods(ctx: &Context) -> BTreeSet<String> {
+    &ctx.deps.mounts.pods() | &ctx.deps.claims.pods()
 }
 
 /// Unmounts the volumes of pods whose own records were lost. One that is still wanted gets a task, which does that itself.
 pub async fn sweep(ctx: Arc<Context>, mut uids: BTreeSet<String>) {
     let Ok(level) = ctx.desired.clone().wait_for(|level| level.synced).await.map(|level| level.clone()) else { return };
     uids.retain(|uid| level.pods.values().all(|pod| pod.metadata.uid.as_ref() != Some(uid)));
-    let mounts = &ctx.deps.mounts;
+    let (mounts, claims) = (&ctx.deps.mounts, &ctx.deps.claims);
     let each = uids.into_iter().map(|uid| async move {
-        while let Err(why) = mounts.tear_down(&uid).await {
+        while let Err(why) = mounts.tear_down(&uid).await.and(claims.unprepare(&uid).await) {
             tracing::warn!(pod = uid, "{why}; trying again");
             tokio::time::sleep(RETRY).await;
         }

@@ -13,6 +13,7 @@ use skiff_runtime::{Make, Pod as RuntimePod, private};
 
 use crate::context::{Context, now_ms};
 use crate::desired::Desired;
+use crate::life::addresses::Addresses;
 use crate::life::lease;
 use crate::spec::admit;
 use crate::spec::critical::is_static;
@@ -39,12 +40,13 @@ pub async fn sandbox(
     paths: &PodPaths,
 ) -> Result<(RuntimePod, Option<Vec<IpAddr>>), SandboxError> {
     let fail = |why: String| ("FailedCreatePodSandBox", format!("Failed to create pod sandbox: {why}"));
-    pod.spec.as_ref().map_or(Ok(()), admit::unsupported).map_err(fail)?;
     has_handler(ctx, pod).await.map_err(fail)?;
     let level = ctx.now();
     let places = volumes::places(pod, ctx.places(&paths.volumes(), &level))
         .map_err(|why| ("FailedMount", format!("MountVolume.SetUp failed: {why}")))?;
     mounts::set_up(ctx, pod, &places).await.map_err(|why| ("FailedMount", why))?;
+    let unprepared = |why| ("FailedPrepareDynamicResources", format!("Failed to prepare dynamic resources: {why}"));
+    ctx.deps.claims.prepare(pod).await.map_err(unprepared)?;
     let hostname = files::hostname(pod, &ctx.config.node_name);
     let kernel_name = files::kernel_hostname(pod, &hostname, &ctx.config.cluster_domain).map_err(fail)?;
     let mut spec = pod_spec(pod, &kernel_name, &places, ctx.config.pod_pids_max, lease::is_needed(pod, &level));
@@ -111,7 +113,7 @@ pub async fn files(
     ctx: &Arc<Context>,
     pod: &Arc<Pod>,
     made: &RuntimePod,
-    ip: Option<&str>,
+    ip: Option<&Addresses>,
     paths: &PodPaths,
     first: bool,
 ) -> Result<u64, String> {
@@ -150,7 +152,7 @@ pub async fn files(
 
 type Texts = Vec<(&'static str, String)>;
 
-fn small_files(ctx: &Context, pod: &Pod, ip: Option<&str>) -> Texts {
+fn small_files(ctx: &Context, pod: &Pod, ip: Option<&Addresses>) -> Texts {
     let config = &ctx.config;
     let situation: Situation = ctx.situation(ip);
     let hostname = files::hostname(pod, &config.node_name);

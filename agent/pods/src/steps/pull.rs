@@ -49,16 +49,12 @@ impl Pull<'_> {
         let ensure =
             || self.ctx.deps.images.ensure(self.image.to_owned(), self.policy, self.configs.clone(), progress.clone());
         let mut outcome = ensure().await;
-        let (images, needed) = (self.ctx.deps.runtime.images(), progress.borrow().bytes_total);
-        let held = || images.list().iter().map(|image| image.size_bytes).fold(0, u64::saturating_add);
-        // What would not fit if every image went costs none of them.
-        let is_hopeless =
-            || needed.checked_sub(held().saturating_mul(GROWTH)).is_some_and(|rest| !images.has_room(rest));
-        if outcome.is_ok() || is_hopeless() {
+        if !matches!(outcome, Err(ImageError::NoRoom { .. })) {
             return outcome;
         }
-        let likely = needed.saturating_mul(GROWTH);
-        for bytes in [likely, u64::MAX] {
+        let (images, needed) = (self.ctx.deps.runtime.images(), progress.borrow().bytes_total);
+        let held = images.list().iter().map(|image| image.size_bytes).fold(0, u64::saturating_add);
+        for bytes in rooms(needed, held, |bytes| images.has_room(bytes)) {
             if matches!(outcome, Err(ImageError::NoRoom { .. })) && self.make_room(bytes).await {
                 outcome = ensure().await;
             }
@@ -79,6 +75,12 @@ impl Pull<'_> {
     }
 }
 
+/// The free bytes to make before each further attempt: what is likely enough, then all that can be. What would not fit if every image went costs none of them.
+fn rooms(needed_bytes: u64, held_bytes: u64, has_room: impl Fn(u64) -> bool) -> Vec<u64> {
+    let is_hopeless = needed_bytes.checked_sub(held_bytes.saturating_mul(GROWTH)).is_some_and(|rest| !has_room(rest));
+    if is_hopeless { Vec::new() } else { vec![needed_bytes.saturating_mul(GROWTH), u64::MAX] }
+}
+
 /// Nothing before it is known what is to come.
 fn how_far(Progress { bytes, bytes_total, .. }: Progress) -> Option<String> {
     let percent = bytes.saturating_mul(100).checked_div(bytes_total)?.min(100);
@@ -96,6 +98,15 @@ pub fn of_peers(progress: Progress) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn room_is_made_where_that_can_help() {
+        let check = |needed, held, free, expect: &[u64]| assert_eq!(rooms(needed, held, |bytes| bytes <= free), expect);
+        check(10, 100, 0, &[40, u64::MAX]);
+        check(100, 10, 60, &[400, u64::MAX]);
+        check(100, 10, 59, &[]);
+        check(u64::MAX, 10, 60, &[]);
+    }
 
     #[test]
     fn progress_in_words() {

@@ -11,6 +11,7 @@ use skiff_runtime::{ContainerSpec, Pod as RuntimePod};
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
+use crate::life::addresses::Addresses;
 use crate::life::observed::container_id;
 use crate::probes::check::{Look, Target};
 use crate::spec::admit;
@@ -37,7 +38,7 @@ pub struct Starter {
     /// Its sandbox.
     pub made: RuntimePod,
     /// Its address.
-    pub ip: Option<String>,
+    pub ip: Option<Addresses>,
     /// The instance whose processes the container sees beside its own, empty for none; or why it cannot.
     pub processes_of: Result<String, String>,
     /// Stops waiting for an image.
@@ -167,7 +168,7 @@ impl Starter {
     async fn run(&self, container: &Container, attempt: u32, image: &EnsuredImage) -> Result<Started, StartError> {
         let config = &self.ctx.config;
         admit::unsupported_container(&self.pod, container).map_err(StartError::Unsupported)?;
-        let situation = self.ctx.situation(self.ip.clone().or(self.ctx.host_ips()).as_deref());
+        let situation = self.ctx.situation(self.ip.clone().or(self.ctx.host_ips()).as_ref());
         let env = environment(&self.pod, container, &self.ctx.now(), &situation, config.capacity)
             .map_err(StartError::Config)?;
         let (own, now) = (self.paths.volumes(), self.ctx.now());
@@ -252,7 +253,7 @@ impl Starter {
 
     /// Where probes and hooks find the container.
     pub fn target(&self, container: &Container, attempt: u32) -> Target {
-        target(&self.ctx, &self.made, &container.name, attempt, self.ip.as_deref())
+        target(&self.ctx, &self.made, &container.name, attempt, self.ip.as_ref())
     }
 
     /// The file for the termination message; and old logs go: the last instance's and the one before are enough.
@@ -282,11 +283,10 @@ impl Starter {
 }
 
 /// Where probes and hooks find a container.
-pub fn target(ctx: &Context, made: &RuntimePod, name: &str, attempt: u32, ip: Option<&str>) -> Target {
-    let host = ctx.config.host_ips.first().map(String::as_str);
+pub fn target(ctx: &Context, made: &RuntimePod, name: &str, attempt: u32, ip: Option<&Addresses>) -> Target {
     let address = ip
-        .or(host)
-        .and_then(|all| all.split(',').next()?.parse().ok())
+        .or(ctx.host_ips().as_ref())
+        .and_then(|all| all.0.first().copied())
         .unwrap_or(std::net::IpAddr::from([127, 0, 0, 1]));
     let netns = ip.and_then(|_| made.netns_path().ok());
     Target { pod: made.clone(), container_id: container_id(name, attempt), ip: address, netns }

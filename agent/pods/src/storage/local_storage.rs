@@ -37,16 +37,19 @@ pub struct Usage {
     pub volumes: BTreeMap<String, DiskUsage>,
     /// Their own layers, and their logs.
     pub containers: BTreeMap<String, DiskUsage>,
+    /// Their logs alone.
+    pub logs: BTreeMap<String, DiskUsage>,
 }
 
 impl Usage {
     /// Walks through the pod's files. `volumes`: those that count, by name.
     pub fn measure<'a>(volumes: impl Iterator<Item = &'a str>, made: &RuntimePod, paths: &PodPaths) -> Usage {
         let volumes = volumes.map(|name| (name.to_owned(), disk_usage(&paths.volumes().join(name))));
-        let mut usage = Usage { volumes: volumes.collect(), containers: BTreeMap::new() };
+        let mut usage = Usage { volumes: volumes.collect(), ..Usage::default() };
         for log in std::fs::read_dir(&paths.logs).into_iter().flatten().flatten() {
             usage.containers.insert(log.file_name().to_string_lossy().into_owned(), disk_usage(&log.path()));
         }
+        usage.logs = usage.containers.clone();
         for container in made.state().containers.iter().filter(|container| container.phase != Phase::Exited) {
             let name = container.id.rsplit_once('-').map_or("", |(name, _)| name);
             *usage.containers.entry(name.to_owned()).or_default() += disk_usage(&made.written(&container.id));
@@ -141,8 +144,11 @@ mod tests {
         let check = |limits: [&str; 2], size_limit: Value, used: [u64; 3], expect: &str| {
             let limits = Limits::of(&pod(limits, size_limit)).unwrap();
             let [volume, a, b] = used.map(|mib| DiskUsage { bytes: mib << 20, inodes: 1 });
-            let usage =
-                Usage { volumes: [("v".into(), volume)].into(), containers: [("a".into(), a), ("b".into(), b)].into() };
+            let usage = Usage {
+                volumes: [("v".into(), volume)].into(),
+                containers: [("a".into(), a), ("b".into(), b)].into(),
+                ..Usage::default()
+            };
             assert_eq!(limits.passed(&usage).unwrap_or_default(), expect);
         };
         check(["", ""], json!("1Mi"), [1, 9, 9], "");

@@ -5,6 +5,7 @@ pub mod disk_usage;
 pub mod files;
 pub mod fs_group;
 pub mod local_storage;
+pub mod mount_options;
 pub mod mount_points;
 pub mod quota;
 pub mod reclaim;

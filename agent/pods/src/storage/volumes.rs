@@ -37,6 +37,8 @@ pub struct Place {
     pub content: Content,
     /// Nobody writes to it, whatever a container's mount says.
     pub read_only: bool,
+    /// The `mountOptions` of a volume that is a directory of the node.
+    pub options: Vec<String>,
 }
 
 impl Place {
@@ -114,7 +116,9 @@ fn claimed(pod: &Pod, volume: &Volume, (key, read_only): (Key, bool), at: Places
             key.1, key.1, key.0
         )
     })?;
-    let place = |path: PathBuf, content| Place { name: volume.name.clone(), path, tmpfs: None, content, read_only };
+    let options = bound.spec.as_ref().and_then(|spec| spec.mount_options.clone()).unwrap_or_default();
+    let place =
+        |path: PathBuf, content| Place { options, name: volume.name.clone(), path, tmpfs: None, content, read_only };
     let name = bound.metadata.name.as_deref().unwrap_or_default();
     if let Some(local) = Local::of(bound) {
         if local.node != at.node {
@@ -142,7 +146,14 @@ fn claimed(pod: &Pod, volume: &Volume, (key, read_only): (Key, bool), at: Places
 fn mounted(pod: &Pod, volume: &Volume, wanted: Wanted, read_only: bool, at: Places<'_>) -> Place {
     let path = at.kubelet.here(&wanted.target(pod.metadata.uid.as_deref().unwrap_or_default()));
     let read_only = read_only || wanted.is_read_only();
-    Place { name: volume.name.clone(), path, tmpfs: None, content: Content::Mounted(wanted), read_only }
+    Place {
+        name: volume.name.clone(),
+        options: Vec::new(),
+        path,
+        tmpfs: None,
+        content: Content::Mounted(wanted),
+        read_only,
+    }
 }
 
 fn place(pod: &Pod, volume: &Volume, at: Places<'_>) -> Result<Place, String> {
@@ -177,6 +188,7 @@ fn place(pod: &Pod, volume: &Volume, at: Places<'_>) -> Result<Place, String> {
     } else if let Some(source) = &volume.host_path {
         return Ok(Place {
             name: volume.name.clone(),
+            options: Vec::new(),
             path: at.kubelet.here(&source.path),
             tmpfs: None,
             content: Content::Host(source.clone()),
@@ -184,7 +196,14 @@ fn place(pod: &Pod, volume: &Volume, at: Places<'_>) -> Result<Place, String> {
         });
     } else if let Some(source) = &volume.image {
         let content = Content::Image(source.reference.clone().unwrap_or_default());
-        return Ok(Place { name: volume.name.clone(), path: PathBuf::new(), tmpfs: None, content, read_only: true });
+        return Ok(Place {
+            name: volume.name.clone(),
+            options: Vec::new(),
+            path: PathBuf::new(),
+            tmpfs: None,
+            content,
+            read_only: true,
+        });
     } else if volume.config_map.is_some() || volume.downward_api.is_some() {
         (None, Content::Files)
     } else if volume.secret.is_some() || volume.projected.is_some() {
@@ -195,7 +214,7 @@ fn place(pod: &Pod, volume: &Volume, at: Places<'_>) -> Result<Place, String> {
             volume.name
         ));
     };
-    Ok(Place { name: volume.name.clone(), path, tmpfs, content, read_only: false })
+    Ok(Place { name: volume.name.clone(), options: Vec::new(), path, tmpfs, content, read_only: false })
 }
 
 /// Makes a volume's directory, or checks the host's.

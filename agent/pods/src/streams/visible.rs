@@ -8,6 +8,8 @@ use k8s_openapi::api::core::v1::Pod;
 use skiff_runtime::Pod as RuntimePod;
 
 use crate::objects::Key;
+use crate::spec::translate::PodPaths;
+use crate::storage::local_storage::Usage;
 
 /// One pod, as far as others are concerned.
 #[derive(Clone, Default)]
@@ -18,6 +20,8 @@ pub struct VisiblePod {
     pub start_ms: u64,
     /// Which pod of its name.
     pub uid: String,
+    /// Where its files are.
+    pub(crate) paths: PodPaths,
     /// Its sandbox, while it has one.
     pub made: Option<RuntimePod>,
     /// It has ended, or is being deleted.
@@ -28,6 +32,17 @@ pub struct VisiblePod {
     pub own_network: bool,
     /// By name, in the pod's order, main containers first.
     pub containers: Vec<(String, VisibleContainer)>,
+}
+
+impl VisiblePod {
+    /// Walks through the files that end with it.
+    pub fn disk_usage(&self) -> Option<Usage> {
+        let volumes = self.object.spec.as_ref()?.volumes.iter().flatten();
+        let own = volumes.filter(|one| {
+            one.empty_dir.as_ref().is_some_and(|dir| dir.medium.as_deref().unwrap_or_default().is_empty())
+        });
+        Some(Usage::measure(own.map(|one| one.name.as_str()), self.made.as_ref()?, &self.paths))
+    }
 }
 
 /// One container.

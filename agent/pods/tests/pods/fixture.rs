@@ -123,6 +123,7 @@ impl Node {
             volumes_dir: dir.join("volumes"),
             seccomp_dir: dir.join("seccomp"),
             user_ranges: dir.join("user-ranges"),
+            cdi_dirs: Vec::new(),
             log_dir: dir.join("logs"),
             node_name: "node-1".into(),
             host_ips: vec!["192.0.2.1".into()],
@@ -135,12 +136,14 @@ impl Node {
             pressure: PressureConfig::none(),
         };
         let images = Arc::new(RegistryImages::new(runtime.images().clone()));
+        let mounts = Mounts::open(KubeletDir(dir.join("kubelet")), dir.join("mounts"), Arc::new(NoCluster))?;
         let deps = PodsDeps {
             runtime: runtime.clone(),
             classes: Arc::new(Classes),
             devices: skiff_devices::Devices::open(dir.join("devices.json"), String::new()),
             network: Arc::new(Loopback::default()),
-            mounts: Mounts::open(KubeletDir(dir.join("kubelet")), dir.join("mounts"), Arc::new(NoCluster))?,
+            claims: skiff_devices::Claims::open(dir.join("claims.json"), mounts.clone()),
+            mounts,
             tokens: Arc::new(Tokens),
             images,
             lease: watch::channel(Lease { until_ms: boottime_ms() + 600_000, revision: 0 }).1,

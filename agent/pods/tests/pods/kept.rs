@@ -9,7 +9,10 @@ use skiff_api::local_volumes;
 
 use super::fixture::{IMAGE, Test, equal, with};
 
-pub const TESTS: &[Test] = &[("kept::data_stay_until_the_volume_goes", data_stay_until_the_volume_goes)];
+pub const TESTS: &[Test] = &[
+    ("kept::data_stay_until_the_volume_goes", data_stay_until_the_volume_goes),
+    ("kept::mount_options", mount_options),
+];
 
 fn pod(script: &str) -> Value {
     json!({"spec": {"restartPolicy": "Never", "terminationGracePeriodSeconds": 0,
@@ -50,5 +53,20 @@ fn data_stay_until_the_volume_goes() -> Result<(), Failed> {
         node.change(|desired| desired.pods.remove(&("default".into(), "second".into())));
         node.until("the data are gone", |news| news.volumes_gone == ["pvc-1"]).await?;
         equal(data.parent().is_some_and(|dir| dir.exists()), false)
+    })
+}
+
+fn mount_options() -> Result<(), Failed> {
+    with(async |node| {
+        let spec = json!({"hostPath": {"path": node.dir.join("host")}, "mountOptions": ["ro,noexec", "nosuid", "noatime", "nodiratime", "discard"]});
+        let volume = Arc::new(serde_json::from_value(json!({"metadata": {"name": "v"}, "spec": spec}))?);
+        node.change(|desired| desired.volumes.insert(("default".into(), "c".into()), volume));
+        node.apply(
+            "p",
+            pod("while read a b c d at how rest; do [ $at != /data ] || echo $how; done </proc/self/mountinfo"),
+        );
+        node.until_phase("p", "Succeeded").await?;
+        node.until_log("p", "main", "ro,nosuid,nodev,noexec,noatime,nodiratime\n").await?;
+        node.happened("IgnoredMountOptions", "mountOptions discard of")
     })
 }

@@ -3,6 +3,7 @@
 mod changes;
 mod fixture;
 mod given;
+mod grpc;
 mod hostile;
 mod idle;
 mod kept;
@@ -19,6 +20,7 @@ use libtest_mimic::{Arguments, Failed, Trial};
 
 fn main() {
     skiff_runtime::maybe_run_helper();
+    grpc::maybe_serve();
     fixture::maybe_echo();
     let arguments = Arguments::from_args();
     let missing = !nix::unistd::Uid::effective().is_root() && std::env::var_os("CI").is_none();
@@ -28,6 +30,7 @@ fn main() {
         kept::TESTS,
         idle::TESTS,
         given::TESTS,
+        grpc::TESTS,
         hostile::TESTS,
         losses::TESTS,
         mounts::TESTS,

@@ -9,6 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::fixture::{IMAGE, Node, Test, equal, with};
 
 pub const TESTS: &[Test] = &[
+    ("streams::a_followed_log_ends_with_its_instance", a_followed_log_ends_with_its_instance),
     ("streams::all_of_them", all_of_them),
     ("streams::exec_relays_while_the_program_runs", exec_relays_while_the_program_runs),
     ("streams::a_slow_reader_loses_nothing", a_slow_reader_loses_nothing),
@@ -207,5 +208,26 @@ fn all_of_them() -> Result<(), Failed> {
         equal(refused.contains("refused"), true)?;
         equal(streams.exec(&request("none", &["sh"], false)).await.is_err(), true)?;
         equal(streams.logs(&LogRequest { name: "none".into(), ..follow.clone() }).is_err(), true)
+    })
+}
+
+/// As a kubelet has it: clients that go on through restarts ask again, and would get lines twice otherwise.
+fn a_followed_log_ends_with_its_instance() -> Result<(), Failed> {
+    use super::fixture::{once, script};
+    with(async |node| {
+        let words = "if [ -e /v/end ]; then echo again; sleep 1000; fi; echo first; until [ -e /v/end ]; do sleep 0.05; done; echo last";
+        node.apply("p", once(&[script("c", words, json!({}))], json!({"restartPolicy": "Always"})));
+        node.until_ready("p").await?;
+        node.until_log("p", "c", "first\n").await?;
+        let range = LogRange { follow: true, ..LogRange::default() };
+        let follow =
+            LogRequest { namespace: "default".into(), name: "p".into(), container: "c".into(), previous: false, range };
+        let (mut log, mut heard) = (node.pods.as_ref().ok_or("no agent")?.streams().logs(&follow)?, Vec::new());
+        std::fs::write(node.dir.join("pods/uid-p/volumes/v/end"), "")?;
+        while let Some(chunk) = tokio::time::timeout(std::time::Duration::from_secs(60), log.recv()).await? {
+            heard.extend(chunk?);
+        }
+        equal(str::from_utf8(&heard)?, "first\nlast\n")?;
+        node.until_log("p", "c", "again\n").await
     })
 }

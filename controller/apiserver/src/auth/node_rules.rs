@@ -223,6 +223,9 @@ mod tests {
         check("delete /nodes - n1", "no");
         check("get /nodes/proxy - n1", "no");
         check("get /pods a p", "if pods");
+        check("deletecollection resource.k8s.io/resourceslices - - spec.nodeName=n1", "yes");
+        check("deletecollection resource.k8s.io/resourceslices - - spec.nodeName=n2", "no");
+        check("create resource.k8s.io/resourceslices", "no");
         check("list /pods - - spec.nodeName=n1", "yes");
         check("watch /pods a - spec.nodeName=n2", "no can only list/watch pods with spec.nodeName field selector");
         check("list /pods - - spec.nodeName!=n1", "no can only list/watch pods with spec.nodeName field selector");

@@ -268,6 +268,9 @@ impl Case<'_> {
         volume["capacity"] = json!(spec.resources.as_ref().and_then(|resources| resources.requests.as_ref()));
         volume["claimRef"] = reference(self.claim);
         volume["persistentVolumeReclaimPolicy"] = json!(class.reclaim_policy);
+        if let Some(options) = &class.mount_options {
+            volume["mountOptions"] = json!(options);
+        }
         volume["storageClassName"] = json!(class.metadata.name);
         volume["volumeMode"] = "Filesystem".into();
         let metadata =

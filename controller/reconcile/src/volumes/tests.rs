@@ -94,9 +94,12 @@ fn a_volume_is_made_where_the_first_pod_is() {
     plan("its pod is nowhere yet", &[class(), local.clone(), pod("")], "d/c", &[waits]);
     let made = ["create persistentvolumes pvc-c"];
     plan("its pod is on a node", &[class(), local.clone(), pod("n1"), node()], "d/c", &made);
-    let world = World::of([class(), local, pod("n1"), node()]);
+    let mut careful = class();
+    careful["mountOptions"] = json!(["noexec"]);
+    let world = World::of([careful, local, pod("n1"), node()]);
     let crate::Action::Create { object, .. } = &world.plan(&Volumes, "d/c").actions[0] else { panic!() };
     assert_eq!(object["spec"]["csi"]["volumeAttributes"]["node"], "n1");
+    assert_eq!(object["spec"]["mountOptions"][0], "noexec");
     let hosts = &object["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"][0]["matchExpressions"][0]["values"];
     assert_eq!((&object["spec"]["claimRef"]["uid"], hosts), (&json!("c"), &json!(["host1"])));
     let mut made = volume("v", of("c", json!("c")));

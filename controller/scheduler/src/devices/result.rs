@@ -5,6 +5,9 @@ use serde_json::{Value, json};
 use skiff_api::meta::{list_at, str_at};
 use skiff_view::{Document, Key, Table};
 
+/// Of the lists that each step of the search walks.
+const LIST_MAX: usize = 32;
+
 /// One way to meet a request: its `exactly`, or one of its `firstAvailable`.
 pub struct Way<'a> {
     pub claim: &'a Document,
@@ -29,10 +32,26 @@ impl<'a> Way<'a> {
                 _ if !asks["capacity"]["requests"].is_null() => {
                     Err(way.fault("capacity is not supported; ask for whole devices, by a selector"))
                 }
+                _ if way.is_too_long() => Err(way.fault(&format!(
+                    "it has a list of constraints, of their requests or of tolerations with more than {LIST_MAX} items"
+                ))),
                 Some(class) => Ok(Way { class: &class.json["spec"], ..way }),
             }
         };
         request.get("exactly").map(|asks| (name.to_owned(), asks)).into_iter().chain(several).map(way).collect()
+    }
+
+    /// Those of its claim, whichever requests they are about.
+    pub fn constraints(&self) -> &'a [Value] {
+        list_at(&self.claim.json, &["spec", "devices", "constraints"])
+    }
+
+    fn is_too_long(&self) -> bool {
+        let names = self.constraints().iter().map(|one| list_at(one, &["requests"]));
+        [self.constraints(), list_at(self.asks, &["tolerations"])]
+            .into_iter()
+            .chain(names)
+            .any(|list| list.len() > LIST_MAX)
     }
 
     pub fn fault(&self, why: &str) -> String {

@@ -179,7 +179,7 @@ impl<'a> Attempt<'a> {
             return self.meet(rest);
         }
         for (at, &offer) in among.iter().enumerate() {
-            self.steps += 1 + constraints(way).len();
+            self.steps += 1 + way.constraints().len();
             if among.len() - at < count || self.steps > NODE_STEPS_MAX || self.chosen.len() == POD_DEVICES_MAX {
                 break;
             }
@@ -204,10 +204,6 @@ impl<'a> Attempt<'a> {
         };
         self.chosen.iter().all(|(_, other)| other.id != offer.id)
             && of_claim().count() < CLAIM_DEVICES_MAX
-            && constraints(way).iter().filter(|constraint| way.is_meant(constraint)).all(holds)
+            && way.constraints().iter().filter(|constraint| way.is_meant(constraint)).all(holds)
     }
-}
-
-fn constraints<'a>(way: &Way<'a>) -> &'a [Value] {
-    list_at(&way.claim.json, &["spec", "devices", "constraints"])
 }

@@ -27,17 +27,17 @@ impl ClaimWrite {
         let mut all: Vec<_> = users(now).iter().filter(|user| user["uid"] != uid).cloned().collect();
         let is_unchanged = version == self.claim.resource_version;
         let Some(allocation) = &self.allocation else {
+            if is_reserved(now, uid) {
+                return Ok(status(json!({"reservedFor": all})));
+            }
             // A promise ends with its version, so any change will do; the controller undoes this one.
             let others: Vec<_> = meta::finalizers(now).into_iter().filter(|one| *one != PROTECTION).collect();
-            let changed = Some(("", json!({"metadata": {"resourceVersion": version, "finalizers": others}})));
             return Ok(
-                if has.is_null() { changed } else { status(json!({"reservedFor": all})) }.filter(|_| is_unchanged)
+                is_unchanged.then(|| ("", json!({"metadata": {"resourceVersion": version, "finalizers": others}})))
             );
         };
-        if !is_unchanged && has != allocation
-            || has.is_null() && !meta::finalizers(now).contains(&PROTECTION)
-            || meta::is_being_deleted(now)
-        {
+        let is_open = is_unchanged && has.is_null() && meta::finalizers(now).contains(&PROTECTION);
+        if !is_open && has != allocation || meta::is_being_deleted(now) {
             return Err(format!("resourceclaim {} has changed since its devices were chosen", self.claim.key));
         }
         all.push(user(pod, uid));

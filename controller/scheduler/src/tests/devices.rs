@@ -147,6 +147,7 @@ fn requests_and_constraints_are_met_together() {
     check(one, two(json!({"matchAttribute": "x.io/bus", "requests": ["r1"]})), "n2(ab)");
     check(one, two(json!({"matchAttribute": "x.io/none"})), NONE);
     check(one, two(json!({"distinctAttribute": "x.io/bus"})), "n2(ab)");
+    check(one, two(json!({"requests": vec!["r0"; 33]})), "more than 32 items");
     let ways = [4, 2, 1].map(|count| way("w", json!({"count": count})));
     check(one, json!({"requests": [{"name": "r", "firstAvailable": ways}]}), "n2(ab)");
     check(one, exactly(&[json!({"deviceClassName": "fpga"})]), "device class fpga does not exist");

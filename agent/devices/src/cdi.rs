@@ -1,0 +1,192 @@
+//! The Container Device Interface: files in which a vendor says what a container needs for the device `VENDOR/CLASS=NAME`. Source: the CDI specification, 1.0.
+//!
+//! They are read when a container starts, for drivers write them a moment before. A device with edits that are not made here is refused, not given by half.
+
+use crate::pb::Allocation;
+use serde::Deserialize;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// What is added to a container.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Edits {
+    /// `NAME=VALUE`.
+    pub env: Vec<String>,
+    pub device_nodes: Vec<DeviceNode>,
+    pub mounts: Vec<Mount>,
+    pub additional_gids: Vec<u32>,
+    /// `hooks`, `intelRdt`, `netDevices`, and what later versions bring.
+    #[serde(flatten)]
+    others: BTreeMap<String, Value>,
+}
+
+/// A device file of the node, with the owner and mode that it has there.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct DeviceNode {
+    pub path: String,
+    host_path: Option<String>,
+    /// Of the letters r, w and m; empty for all.
+    pub permissions: String,
+    uid: Option<u32>,
+    gid: Option<u32>,
+    file_mode: Option<u32>,
+}
+
+/// A file or directory of the node.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Mount {
+    pub host_path: String,
+    pub container_path: String,
+    pub options: Vec<String>,
+    r#type: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Spec {
+    kind: String,
+    devices: Vec<Device>,
+    /// For a container with any of its devices.
+    container_edits: Edits,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Device {
+    name: String,
+    container_edits: Edits,
+}
+
+/// The devices that a device plugin names; older ones do so by annotations.
+pub fn named(allocation: &Allocation) -> impl Iterator<Item = String> {
+    let lists = allocation.annotations.iter().filter(|(key, _)| key.starts_with("cdi.k8s.io/"));
+    allocation
+        .cdi_devices
+        .iter()
+        .map(|one| one.name.clone())
+        .chain(lists.flat_map(|(_, list)| list.split(',').map(String::from)))
+}
+
+/// The edits for these devices, in order. A later directory counts before an earlier one; a broken file spoils only its own devices.
+pub fn resolve(dirs: &[PathBuf], names: &[String]) -> Result<Vec<Edits>, String> {
+    let (mut specs, mut broken) = (Vec::new(), String::new());
+    for (rank, dir) in dirs.iter().enumerate() {
+        let files = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+        for file in files.filter(|file| file.extension().is_some_and(|end| end == "json" || end == "yaml")) {
+            match read(&file) {
+                Ok(spec) => specs.push((rank, spec)),
+                Err(why) => broken = format!("; {} cannot be read: {why:.200}", file.display()),
+            }
+        }
+    }
+    choose(&specs, names).map_err(|why| format!("{why} (looked in {dirs:?}{broken})"))
+}
+
+fn read(file: &Path) -> Result<Spec, String> {
+    if !file.metadata().is_ok_and(|found| found.is_file() && found.len() <= FILE_BYTES_MAX) {
+        return Err(format!("it is no file of at most {FILE_BYTES_MAX} bytes"));
+    }
+    let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
+    serde_json::from_str(&text).or_else(|_| serde_yaml::from_str(&text)).map_err(|error| error.to_string())
+}
+
+fn choose(specs: &[(usize, Spec)], names: &[String]) -> Result<Vec<Edits>, String> {
+    let (mut all, mut used) = (Vec::new(), BTreeSet::new());
+    for name in names {
+        let (kind, own) = name.split_once('=').unwrap_or((name, ""));
+        let of_kind = specs.iter().enumerate().filter(|(_, (_, spec))| spec.kind == kind);
+        let mut found: Vec<_> = of_kind
+            .filter_map(|(at, (rank, spec))| Some((rank, at, spec.devices.iter().find(|one| one.name == own)?)))
+            .collect();
+        found.sort_by_key(|(rank, ..)| *rank);
+        let (rank, at, device) = found.pop().ok_or_else(|| format!("unresolvable CDI device {name:.200}"))?;
+        if found.last().is_some_and(|(other, ..)| *other == rank) {
+            return Err(format!("the CDI device {name} is in two files of one directory; remove one"));
+        }
+        for edits in
+            used.insert(at).then_some(&specs[at].1.container_edits).into_iter().chain([&device.container_edits])
+        {
+            if let Some(what) = edits.unsupported() {
+                return Err(format!(
+                    "the CDI device {name} needs {what}, which this node does not support; it has env, deviceNodes, bind mounts and additionalGids"
+                ));
+            }
+            all.push(edits.clone());
+        }
+    }
+    Ok(all)
+}
+
+impl DeviceNode {
+    /// Its file on the node, if that is what is asked for.
+    pub fn source(&self) -> Result<PathBuf, String> {
+        let path = self.host_path.as_ref().unwrap_or(&self.path);
+        let found = std::fs::metadata(path).map_err(|error| format!("the CDI device node {path}: {error}"))?;
+        let asked = [
+            (self.uid, found.uid()),
+            (self.gid, found.gid()),
+            (self.file_mode.map(|mode| mode & 0o777), found.mode() & 0o777),
+        ];
+        if asked.iter().any(|(asked, is)| asked.is_some_and(|asked| asked != *is)) {
+            return Err(format!(
+                "the CDI device node {path} is to have another uid, gid or fileMode than on the node; give it those there"
+            ));
+        }
+        Ok(path.into())
+    }
+}
+
+impl Edits {
+    fn unsupported(&self) -> Option<String> {
+        let field = self
+            .others
+            .iter()
+            .find(|(_, value)| !value.is_null() && value.as_array().is_none_or(|list| !list.is_empty()));
+        let mount = self.mounts.iter().find(|mount| !matches!(mount.r#type.as_str(), "" | "bind" | "none"));
+        field.map(|(name, _)| name.clone()).or_else(|| Some(format!("a mount of the type {}", mount?.r#type)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_device_file_is_as_the_node_has_it() {
+        for (file_mode, is_given) in [(None, true), (Some(0o20666), true), (Some(0o600), false)] {
+            assert_eq!(
+                DeviceNode { path: "/dev/null".into(), file_mode, ..DeviceNode::default() }.source().is_ok(),
+                is_given
+            );
+        }
+    }
+
+    #[test]
+    fn names_become_edits() {
+        let specs = [
+            (1, "{kind: x/g, devices: [{name: '2', containerEdits: {env: [newer]}}]}"),
+            (0, "{kind: x/g, containerEdits: {env: [all], hooks: []}, devices: [{name: '0', containerEdits: {env: [zero]}}, {name: '1'}, {name: '2'}, {name: '3'}]}"),
+            (0, "{kind: x/g, devices: [{name: '3'}, {name: t, containerEdits: {mounts: [{type: tmpfs}]}}]}"),
+            (0, "{kind: x/h, containerEdits: {hooks: [{path: /bin/true}]}, devices: [{name: '0'}]}"),
+        ].map(|(rank, text)| (rank, serde_yaml::from_str::<Spec>(text).unwrap()));
+        for (names, expect) in [
+            ("x/g=0 x/g=1", r#"["all", "zero"]"#),
+            ("x/g=2", r#"["newer"]"#),
+            ("x/g=3", "in two files"),
+            ("x/g=t", "type tmpfs"),
+            ("x/h=0", "needs hooks"),
+            ("x/g", "unresolvable"),
+        ] {
+            let got = choose(&specs, &names.split(' ').map(String::from).collect::<Vec<_>>());
+            let got = format!("{:?}", got.map(|all| all.into_iter().flat_map(|one| one.env).collect::<Vec<_>>()));
+            assert!(got.contains(expect), "{names}: {got}");
+        }
+    }
+}

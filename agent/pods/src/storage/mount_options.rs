@@ -1,0 +1,23 @@
+//! Options for a directory that is mounted already: a container's mount of it can forbid more, but not change the file system. Source of the words: mount(8).
+
+use skiff_runtime::Mount;
+
+/// Puts options in force; gives those that mean nothing here.
+pub fn apply<'a>(options: &'a [String], mount: &mut Mount) -> Vec<&'a str> {
+    let mut others = Vec::new();
+    for option in options.iter().flat_map(|several| several.split(',')) {
+        match option {
+            "ro" => mount.read_only = true,
+            "noexec" => mount.no_exec = true,
+            "nosuid" => mount.no_suid = true,
+            "nodev" => (mount.devices, mount.default_devices) = (false, false),
+            "noatime" => mount.no_atime = true,
+            "nodiratime" => mount.no_dir_atime = true,
+            "slave" | "rslave" => mount.host_to_container = true,
+            // As it is anyway.
+            "defaults" | "rw" | "exec" | "suid" | "bind" | "rbind" | "private" | "rprivate" => {}
+            other => others.push(other),
+        }
+    }
+    others
+}

@@ -1,0 +1,195 @@
+//! A driver of dynamic resource allocation with two devices: pods get them by claims, share them, wait for them, and give them back while no agent runs.
+
+use super::{NAME, Node};
+use crate::local::{block_on, text_of, wait_until};
+use crate::pods::PODS;
+use anyhow::ensure;
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use skiff::commands::cluster::Cluster;
+use skiff_devices::pb::dra::dra_plugin_server::{DraPlugin, DraPluginServer};
+use skiff_devices::pb::dra::{ClaimList, Device, Prepared, PreparedClaims, Unprepared, UnpreparedClaims};
+use skiff_volumes::registration::registration_server::{Registration, RegistrationServer};
+use skiff_volumes::registration::{Nothing, PluginInfo, RegistrationStatus};
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::runtime::Runtime;
+use tonic::{Request, Response, Status};
+
+const API: &str = "/apis/resource.k8s.io/v1";
+const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
+const DRIVER: &str = "gpu.test";
+
+type Answer<T> = Result<Response<T>, Status>;
+
+/// A claim is prepared while `cdi/NAME.json` is there.
+struct Driver {
+    cluster: Cluster,
+    dir: PathBuf,
+}
+
+fn slice(node: &str) -> Value {
+    let devices = [("big", "8Gi"), ("small", "1Gi")]
+        .map(|(name, size)| json!({"name": name, "capacity": {"memory": {"value": size}}}));
+    json!({"metadata": {"name": node}, "spec": {"driver": DRIVER, "nodeName": node, "pool": {"name": node, "resourceSliceCount": 1}, "devices": devices}})
+}
+
+#[tonic::async_trait]
+impl Registration for Driver {
+    async fn get_info(&self, _: Request<Nothing>) -> Answer<PluginInfo> {
+        let supported_versions = vec!["v1beta1.DRAPlugin".into(), "v1.DRAPlugin".into()];
+        Ok(PluginInfo { r#type: "DRAPlugin".into(), name: DRIVER.into(), endpoint: String::new(), supported_versions }
+            .into())
+    }
+
+    async fn notify_registration_status(&self, _: Request<RegistrationStatus>) -> Answer<Nothing> {
+        let _ = self.cluster.api.post(&format!("{API}/resourceslices"), &slice(NAME)).await;
+        Ok(Nothing {}.into())
+    }
+}
+
+#[tonic::async_trait]
+impl DraPlugin for Driver {
+    async fn node_prepare_resources(&self, request: Request<ClaimList>) -> Answer<PreparedClaims> {
+        let claim = request.into_inner().claims.remove(0);
+        let object = self
+            .cluster
+            .api
+            .get(&format!("{CLAIMS}/{}", claim.name))
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?;
+        let given = |path: &str| text_of(&object, &format!("/status/allocation/devices/{path}")).to_string();
+        let edits = json!({
+            "env": [format!("GOT={} {} {}", given("results/0/device"), given("config/0/opaque/parameters/word"), given("config/1/source"))],
+            "deviceNodes": [{"path": "/dev/given", "hostPath": "/dev/loop-control", "permissions": "r"}],
+            "mounts": [{"hostPath": self.dir.join("library"), "containerPath": "/library", "options": ["ro", "rbind"]}],
+            "additionalGids": [77],
+        });
+        let spec = json!({"cdiVersion": "0.7.0", "kind": "gpu.test/claim", "devices": [{"name": claim.uid, "containerEdits": edits}]});
+        fs::write(self.dir.join("fresh"), spec.to_string())?;
+        fs::rename(self.dir.join("fresh"), self.dir.join(format!("cdi/{}.json", claim.name)))?;
+        let devices = vec![Device {
+            request_names: vec![given("results/0/request")],
+            cdi_device_ids: vec![format!("gpu.test/claim={}", claim.uid)],
+        }];
+        let error = fs::remove_file(self.dir.join("cold")).map(|()| "it warms up".into()).unwrap_or_default();
+        Ok(PreparedClaims { claims: [(claim.uid, Prepared { devices, error })].into() }.into())
+    }
+
+    async fn node_unprepare_resources(&self, request: Request<ClaimList>) -> Answer<UnpreparedClaims> {
+        let claim = request.into_inner().claims.remove(0);
+        if self.dir.join("stuck").exists() {
+            return Ok(UnpreparedClaims::default().into());
+        }
+        let _ = fs::remove_file(self.dir.join(format!("cdi/{}.json", claim.name)));
+        Ok(UnpreparedClaims { claims: [(claim.uid, Unprepared::default())].into() }.into())
+    }
+}
+
+/// It runs until the result is dropped.
+fn start(node: &Node) -> anyhow::Result<Runtime> {
+    use std::os::fd::AsRawFd as _;
+    let (runtime, dir) = (Runtime::new()?, node.data()?.join("agent/kubelet/plugins_registry"));
+    fs::create_dir_all(&dir)?;
+    // Its whole path may be too long for an address.
+    let dir = fs::File::open(dir)?;
+    let listener = runtime
+        .block_on(async { tokio::net::UnixListener::bind(format!("/proc/self/fd/{}/gpu.sock", dir.as_raw_fd())) })?;
+    let incoming =
+        futures_util::stream::poll_fn(move |cx| listener.poll_accept(cx).map_ok(|(socket, _)| socket).map(Some));
+    let driver = Arc::new(Driver { cluster: node.local.cluster()?, dir: node.local.dir.clone() });
+    let server = tonic::transport::Server::builder().add_service(RegistrationServer::from_arc(driver.clone()));
+    runtime.spawn(server.add_service(DraPluginServer::from_arc(driver)).serve_with_incoming(incoming));
+    Ok(runtime)
+}
+
+/// A class; the template `big`; the claim `shared` for two devices, or else one; and devices of another node.
+fn objects(node: &Node) -> anyhow::Result<()> {
+    let such = |expression: &str| json!([{"cel": {"expression": expression}}]);
+    let config = json!([{"opaque": {"driver": DRIVER, "parameters": {"word": "fast"}}}]);
+    let big = json!({"name": "r", "exactly": {"deviceClassName": "gpu", "selectors": such("device.capacity['gpu.test'].memory.isGreaterThan(quantity('2Gi'))")}});
+    let ways =
+        [("two", 2), ("one", 1)].map(|(name, count)| json!({"name": name, "deviceClassName": "gpu", "count": count}));
+    for (path, name, spec) in [
+        ("deviceclasses", "gpu", json!({"selectors": such("device.driver == 'gpu.test'"), "config": config})),
+        (
+            "namespaces/default/resourceclaimtemplates",
+            "big",
+            json!({"spec": {"devices": {"requests": [big], "config": config}}}),
+        ),
+        (
+            "namespaces/default/resourceclaims",
+            "shared",
+            json!({"devices": {"requests": [{"name": "r", "firstAvailable": ways}]}}),
+        ),
+        ("resourceslices", "far", slice("far")["spec"].take()),
+    ] {
+        block_on(node.cluster.api.post(&format!("{API}/{path}"), &json!({"metadata": {"name": name}, "spec": spec})))?;
+    }
+    Ok(())
+}
+
+/// Its init container names no claim, and must get nothing.
+fn user(node: &Node, name: &str, claim: &str) -> anyhow::Result<()> {
+    let script = format!(
+        "echo $GOT $(true >/library; cat /library) $(true </dev/given && echo r) $(true >/dev/given && echo w) $(id -G | grep -o 77) >/out/{name}; sleep 9999"
+    );
+    let (mut pod, source) =
+        (node.pod(name, &script), if claim == "big" { "resourceClaimTemplateName" } else { "resourceClaimName" });
+    pod["spec"]["nodeName"].take();
+    pod["spec"]["initContainers"] =
+        json!([{"name": "i", "image": crate::busybox::IMAGE, "command": ["sh", "-c", "[ ! -e /dev/given ]"]}]);
+    pod["spec"]["resourceClaims"] = json!([{"name": "g", source: claim}]);
+    pod["spec"]["containers"][0]["resources"] = json!({"claims": [{"name": "g", "request": "r"}]});
+    node.create(&pod)
+}
+
+pub fn driver(node: &Node) -> anyhow::Result<()> {
+    let event = |reason: &str, part: &str| node.says(&format!("/api/v1/events?fieldSelector=reason%3D{reason}"), part);
+    let prepared = || {
+        fs::read_dir(node.path("cdi"))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter(|file| file.path().extension().is_some_and(|end| end == "json"))
+            .count()
+    };
+    let (big, small) = ("big fast FromClaim lib r 77\n", "small fast lib r 77\n");
+    ["library", "cold", "stuck"].into_iter().try_for_each(|name| fs::write(node.path(name), "lib"))?;
+    let driver = start(node)?;
+    objects(node)?;
+    user(node, "has", "big")?;
+    node.wrote("has", big)?;
+    node.phase("has", "Running")?;
+    event("FailedPrepareDynamicResources", "it warms up")?;
+    for (name, claim) in [("waits", "big"), ("left", "shared"), ("right", "shared")] {
+        user(node, name, claim)?;
+    }
+    node.says(&format!("{PODS}/waits"), "2 cannot allocate all claims")?;
+    node.wrote("left", small)?;
+    node.wrote("right", small)?;
+
+    // For the cluster the device is free at once; the next agent knows better.
+    node.cluster.host.kill(NAME, Signal::SIGKILL)?;
+    node.delete(&format!("{PODS}/has"))?;
+    node.delete(&format!("{PODS}/left"))?;
+    node.cluster.host.restart(NAME)?;
+    event("FailedPrepareDynamicResources", "has not let go")?;
+    fs::remove_file(node.path("stuck"))?;
+    node.wrote("waits", big)?;
+    let records = node.data()?.join("agent/claims.json");
+    wait_until("two pods have claims", || Ok(serde_json::from_slice::<Vec<Value>>(&fs::read(&records)?)?.len() == 2))?;
+    ensure!(prepared() == 2 && node.path("cdi/shared.json").exists(), "{} claims are prepared", prepared());
+
+    node.delete(PODS)?;
+    wait_until("all is unprepared", || Ok(prepared() == 0 && fs::read(&records)? == b"[]"))?;
+    drop(driver);
+    node.until(CLAIMS, |all| {
+        let first = &all["items"][0];
+        all["items"][1].is_null()
+            && first["status"]["allocation"].is_null()
+            && first["metadata"]["finalizers"][0].is_null()
+    })?;
+    node.until(&format!("{API}/resourceslices"), |all| all["items"][0]["metadata"]["name"] == "far").map(drop)
+}

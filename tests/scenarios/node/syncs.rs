@@ -1,0 +1,126 @@
+//! The power is cut at every sync that a new node makes until its first pod has run, and it must go on from what its disk has then. Twice: with nothing but what the
+//! syncs before have kept, and with the journal written, which has names without their contents.
+//!
+//! The agent runs under a filter by which this same program hears of each sync first (seccomp_unotify(2)), and holds it there for good if that instant is a new one.
+
+use super::{NAME, NODE, Node, survival};
+use crate::local::{block_on, wait_until};
+use anyhow::{Context as _, ensure};
+use std::fs;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::Command;
+
+/// Followed by the test's directory and the agent's command.
+pub const FLAG: &str = "--hold-syncs";
+/// The instants so far, a line each. Without this file the agent just runs.
+pub const SEEN: &str = "syncs";
+
+/// Becomes the agent, or its keeper, if the program was started for that.
+pub fn maybe_run() {
+    let all: Vec<_> = std::env::args().collect();
+    let [_, flag, dir, program, arguments @ ..] = &all[..] else { return };
+    if flag != FLAG {
+        return;
+    }
+    let (seen, mut agent) = (Path::new(dir).join(SEEN), Command::new(program));
+    agent.args(arguments);
+    assert!(seen.exists(), "{}", agent.exec());
+    let (sender, listener) = std::sync::mpsc::channel();
+    // The filter is this thread's, and its child's.
+    std::thread::spawn(move || {
+        sender.send(filter()).unwrap();
+        // SAFETY: one system call without pointers.
+        unsafe { agent.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(nix::sys::signal::SIGKILL)?)) };
+        panic!("the agent ended: {:?}", agent.status());
+    });
+    hold(listener.recv().unwrap(), &seen).unwrap();
+    loop {
+        std::thread::park();
+    }
+}
+
+fn filter() -> i32 {
+    let step = |code: u32, jt, k| libc::sock_filter { code: code as u16, jt, jf: 0, k };
+    let mut steps = [
+        step(libc::BPF_LD | libc::BPF_ABS, 0, 0),
+        step(libc::BPF_JMP | libc::BPF_JEQ, 3, libc::SYS_fsync as u32),
+        step(libc::BPF_JMP | libc::BPF_JEQ, 2, libc::SYS_fdatasync as u32),
+        step(libc::BPF_JMP | libc::BPF_JEQ, 1, libc::SYS_syncfs as u32),
+        step(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
+        step(libc::BPF_RET, 0, libc::SECCOMP_RET_USER_NOTIF),
+    ];
+    let program = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
+    // SAFETY: the program outlives the call, which copies it.
+    let listener = unsafe {
+        libc::syscall(
+            libc::SYS_seccomp,
+            libc::SECCOMP_SET_MODE_FILTER,
+            libc::SECCOMP_FILTER_FLAG_NEW_LISTENER,
+            &program,
+        )
+    };
+    assert!(listener >= 0, "no filter: {}", std::io::Error::last_os_error());
+    listener as i32
+}
+
+/// Lets syncs pass until one is new.
+fn hold(listener: i32, seen: &Path) -> anyhow::Result<()> {
+    let (known, mut passed) = (fs::read_to_string(seen)?, Vec::new());
+    loop {
+        // SAFETY: it is numbers alone, and the kernel wants them zero.
+        let mut call: libc::seccomp_notif = unsafe { std::mem::zeroed() };
+        // SAFETY: the request writes one such value.
+        if unsafe { libc::ioctl(listener, libc::SECCOMP_IOCTL_NOTIF_RECV, &mut call) } != 0 {
+            continue;
+        }
+        let file = format!("/proc/{}/fd/{}", call.pid, call.data.args[0]);
+        let path = fs::read_link(&file)?.display().to_string();
+        // Without what differs from one attempt to the next.
+        let words: Vec<_> = path
+            .split(['/', '.', '-'])
+            .skip_while(|word| *word != "data")
+            .filter(|word| word.chars().all(char::is_alphabetic))
+            .collect();
+        let file = words.join(" ");
+        let nth = passed.iter().filter(|other| **other == file).count();
+        let instants = ["bare", "journal"].map(|how| format!("{how}: {file} {nth}\n"));
+        passed.push(file);
+        if let Some(new) = instants.iter().find(|one| !known.contains(*one)) {
+            fs::write(seen.with_extension("new"), known + new)?;
+            return Ok(fs::rename(seen.with_extension("new"), seen)?);
+        }
+        let go_on = libc::seccomp_notif_resp {
+            id: call.id,
+            val: 0,
+            error: 0,
+            flags: libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32,
+        };
+        // SAFETY: the request reads one such value.
+        unsafe { libc::ioctl(listener, libc::SECCOMP_IOCTL_NOTIF_SEND, &go_on) };
+    }
+}
+
+pub(super) fn cut_at_each(node: &Node) -> anyhow::Result<()> {
+    let (mut pod, mut is_made) = (node.pod("early", "echo ran >/out/early; sleep 9999"), false);
+    pod["spec"]["restartPolicy"] = "Always".into();
+    for cuts in 0.. {
+        let next = || node.read(SEEN).lines().nth(cuts).map(String::from);
+        let gets_on = || {
+            is_made = is_made || block_on(node.cluster.api.get(NODE)).is_ok() && node.create(&pod).is_ok();
+            Ok(next().is_some() || node.read("out/early") == "ran\n")
+        };
+        wait_until("the node gets further", gets_on).with_context(|| node.read(SEEN))?;
+        let Some(instant) = next() else { break };
+        ensure!(cuts < 50, "there is no end to {}", node.read(SEEN));
+        survival::cut(node, if instant.starts_with("journal") { 1 } else { 2 })?;
+        node.cluster.host.restart(NAME)?;
+    }
+    let seen = node.read(SEEN);
+    ensure!(["node", "images"].iter().all(|part| seen.contains(part)), "syncs were missed: {seen}");
+    survival::cut(node, 2)?;
+    [SEEN, "out/early"].into_iter().try_for_each(|file| fs::remove_file(node.path(file)))?;
+    node.cluster.host.restart(NAME)?;
+    node.wrote("early", "ran\n")?;
+    survival::nothing_stays(node)
+}
