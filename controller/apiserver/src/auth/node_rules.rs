@@ -79,6 +79,10 @@ fn rule(node: &str, wanted: &Attributes) -> Rule {
         ("", "persistentvolumeclaims", _) => get_only(verb, sub, "persistentvolumeclaims"),
         ("", "persistentvolumes", _) => get_only(verb, sub, "persistentvolumes"),
         ("resource.k8s.io", "resourceclaims", _) => get_only(verb, sub, "resourceclaims"),
+        // Drivers offer devices; a node only withdraws its own, when their driver has gone.
+        ("resource.k8s.io", "resourceslices", "") => {
+            only(verb == "deletecollection" && wanted.fields.required("spec.nodeName") == Some(node))
+        }
         ("", "serviceaccounts", "") => get_only(verb, sub, "serviceaccounts"),
         ("", "serviceaccounts", "token") => match verb == "create" && !wanted.name.is_empty() {
             true => Rule::IfUsed("serviceaccounts"),
@@ -219,6 +223,9 @@ mod tests {
         check("delete /nodes - n1", "no");
         check("get /nodes/proxy - n1", "no");
         check("get /pods a p", "if pods");
+        check("deletecollection resource.k8s.io/resourceslices - - spec.nodeName=n1", "yes");
+        check("deletecollection resource.k8s.io/resourceslices - - spec.nodeName=n2", "no");
+        check("create resource.k8s.io/resourceslices", "no");
         check("list /pods - - spec.nodeName=n1", "yes");
         check("watch /pods a - spec.nodeName=n2", "no can only list/watch pods with spec.nodeName field selector");
         check("list /pods - - spec.nodeName!=n1", "no can only list/watch pods with spec.nodeName field selector");
