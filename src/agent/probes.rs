@@ -16,6 +16,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -95,7 +96,7 @@ async fn rounds(link: Link, network: Network, mut routed: watch::Receiver<Option
         let survey = |name: &String| tokio::spawn(fault(network.clone(), name.clone()));
         let mut surveys: FuturesUnordered<_> = names.iter().map(survey).collect();
         // Where no outcome could keep it back, the node waits for none.
-        if !is_ready && witnesses(&link, &names).await < WITNESSES_MIN {
+        if !is_ready && witnesses(&link, &names).await.is_some_and(|count| count < WITNESSES_MIN) {
             is_ready = true;
             admit(&link);
         }
@@ -106,7 +107,13 @@ async fn rounds(link: Link, network: Network, mut routed: watch::Receiver<Option
         let now = match faults.len() {
             _ if names.is_empty() => Standing::Alone,
             failed if failed < names.len() => Standing::Answered,
-            _ => standing.unanswered(witnesses(&link, &names).await),
+            _ => match witnesses(&link, &names).await {
+                Some(count) => standing.unanswered(count),
+                None => {
+                    tokio::time::sleep(PAUSE_MIN).await;
+                    continue;
+                }
+            },
         };
         if !is_ready && !matches!(now, Standing::Suspect | Standing::CutOff) {
             is_ready = true;
@@ -150,16 +157,24 @@ async fn fault(network: Network, node: String) -> Option<String> {
     Some(format!("to {node}: {found}"))
 }
 
-/// How many of these should have answered; none while no server says so.
-async fn witnesses(link: &Link, names: &[String]) -> usize {
-    for server in link.servers().into_iter().filter(|_| names.len() >= WITNESSES_MIN) {
-        let Ok(mut client) = link.channel(&server).map(wire::client) else { continue };
-        let asked = client.witnesses(NodeNames { names: names.to_vec() });
-        if let Ok(Ok(answer)) = tokio::time::timeout(SERVER_WITHIN, asked).await {
-            return answer.into_inner().names.len();
+/// How many of these should have answered, as the first server says; None where none does.
+async fn witnesses(link: &Link, names: &[String]) -> Option<usize> {
+    if names.len() < WITNESSES_MIN {
+        return Some(0);
+    }
+    let mut asked = JoinSet::new();
+    for channel in link.servers().iter().flat_map(|server| link.channel(server)) {
+        let names = NodeNames { names: names.to_vec() };
+        asked.spawn(async move { tokio::time::timeout(SERVER_WITHIN, wire::client(channel).witnesses(names)).await });
+    }
+    loop {
+        match asked.join_next().await? {
+            Ok(Ok(Ok(answer))) => return Some(answer.into_inner().names.len()),
+            // A server of an earlier version.
+            Ok(Ok(Err(status))) if status.code() == tonic::Code::Unimplemented => return Some(0),
+            _ => {}
         }
     }
-    0
 }
 
 #[cfg(test)]

@@ -76,10 +76,12 @@ impl Placer {
 
     fn placing(&mut self, decision: Decision, elapsed: Duration) -> Option<Placing> {
         let claims: Arc<[_]> = self.scheduler.claim_writes(&decision).into();
+        let has_claims = |pod| self.leading.view.read().pods.get(pod).is_some_and(|pod| !pod.devices.is_empty());
         match &decision {
-            _ if claims.is_empty() => {}
-            Decision::Unschedulable { pod, .. } => self.letting_go.push((pod.clone(), Arc::downgrade(&claims))),
-            // The older write could come last, and leave it bound without its devices.
+            Decision::Unschedulable { pod, .. } if !claims.is_empty() || has_claims(pod) => {
+                self.letting_go.push((pod.clone(), Arc::downgrade(&claims)))
+            }
+            // The older write could come last, and leave it bound without its devices, or said to be unschedulable.
             Decision::Bind { pod, uid, .. } if self.letting_go.iter().any(|(other, _)| other == pod) => {
                 self.scheduler.forget(pod, uid, elapsed);
                 return None;

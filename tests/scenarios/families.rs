@@ -43,12 +43,13 @@ fn cluster(families: &str, beginnings: &[&str]) -> anyhow::Result<()> {
     let service = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30099, "ipFamilyPolicy": "PreferDualStack",
         "selector": {"app": "web"}, "ports": [{"port": 81, "targetPort": 80, "nodePort": 30081}]});
     let backend = json!({"defaultBackend": {"service": {"name": "web", "port": {"number": 81}}}});
-    let items = [
+    let mut items = [
         pod("client", "a1"),
         pod("web", "a2"),
         object("v1", "Service", "web", service),
         object("networking.k8s.io/v1", "Ingress", "web", backend),
     ];
+    items[1]["spec"]["dnsConfig"] = json!({"options": [{"name": "server-search"}]});
     kubectl.will_say("get serviceaccount default", &["default"])?;
     kubectl.pipe("create -f -", &json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())?;
     let mut greedy = items[2].clone();
@@ -76,6 +77,7 @@ fn cluster(families: &str, beginnings: &[&str]) -> anyhow::Result<()> {
     kubectl.says("exec client -- nslookup web.default.svc.cluster.local", &all[beginnings.len()..])?;
     kubectl.run("exec client -- sh -c 'nc -w 10 $KUBERNETES_SERVICE_HOST 443 -e true'")?;
     kubectl.says("get --raw /api/v1/namespaces/default/services/web:81/proxy/", &[&page])?;
+    kubectl.will_say("exec web -- sh -c 'cat /etc/resolv.conf; wget -qO- web.default:81'", &[".search.", &page])?;
     ways_in(&local, &page)?;
 
     let policy = json!({"podSelector": {"matchLabels": {"app": "web"}}, "ingress": [{"from": [{"podSelector": {"matchLabels": {"friend": "yes"}}}]}]});

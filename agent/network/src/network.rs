@@ -186,6 +186,7 @@ impl Network {
     /// The same for one node, after finding how large a packet its ways carry and holding them to that.
     pub async fn survey(&self, node: String) -> Result<Vec<Passage>> {
         let chosen = move |inner: &mut Inner| {
+            inner.keep_guard()?;
             Ok((inner.namespace.try_clone()?, inner.routing.trials(&inner.config, |name| name == node)))
         };
         let (namespace, trials) = self.with(chosen).await?;
@@ -382,7 +383,15 @@ impl Inner {
         self.reprogram()
     }
 
+    fn keep_guard(&self) -> Result<()> {
+        match self.routing.encrypted {
+            Some(_) => netns::inside_file(&self.namespace, || encrypted::keep_guard(&self.config))?,
+            None => Ok(()),
+        }
+    }
+
     fn reprogram(&mut self) -> Result<bool> {
+        self.keep_guard()?;
         self.stacks.iter_mut().try_fold(false, |lost, stack| Ok(stack.reprogram(&self.wanted)? || lost))
     }
 

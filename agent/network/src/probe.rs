@@ -94,8 +94,9 @@ pub(crate) fn path_mtu(trial: &Trial) -> Option<u32> {
     FIRST_ECHOES_MS.iter().find_map(|ms| echoes(from, to, &[least], Duration::from_millis(*ms), true).ok())?;
     // Twice each: a lost packet is no narrow way.
     let largest = |sizes: &[u32]| echoes(from, to, &sizes.repeat(2), ANSWER_WITHIN, true).ok();
-    // Nor is one that broke meanwhile.
-    Some(widest(least, trial.mtu_max, largest)).filter(|mtu| *mtu == trial.mtu_max || largest(&[*mtu]).is_some())
+    // Nor is one that broke meanwhile, or for a moment.
+    Some(widest(least, trial.mtu_max, largest))
+        .filter(|mtu| *mtu == trial.mtu_max || largest(&[*mtu + 1, *mtu]) == Some(*mtu))
 }
 
 /// `largest`: which of some sizes, the greatest first, is the greatest that passes.

@@ -324,7 +324,9 @@ impl Mounts {
     /// With the secrets and tokens of now.
     async fn republish(&self, record: &Record, namespace: &str, pod: &str) -> Result<(), String> {
         let pod = self.cluster.find(&format!("/api/v1/namespaces/{namespace}/pods/{pod}")).await?;
-        if meta::uid(&pod) != record.pod_uid {
+        // After a reboot nothing is staged: the driver would publish an empty directory of the node's own disk.
+        let is_unstaged = !record.staging.is_empty() && !is_mounted(&self.dir.here(&record.target))?;
+        if meta::uid(&pod) != record.pod_uid || is_unstaged {
             return Ok(());
         }
         let pod: Pod = skiff_api::read::read(pod.to_string().as_bytes()).map_err(|error| error.to_string())?;
@@ -343,9 +345,12 @@ impl Mounts {
         let object = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await?;
         let Publication { mut request, secret, .. } = publish::plan(&pod, &wanted, &object, &driver.can)?;
         (request.readonly, request.secrets) = (record.read_only, self.cluster.secrets(secret.as_ref()).await?);
-        if let Some(volume) = wanted.driven().filter(|_| record.attachment.is_some()) {
-            request.publish_context =
-                texts(&self.attachment(volume, Duration::ZERO).await?["status"]["attachmentMetadata"]);
+        if let Some((volume, (uid, _))) = wanted.driven().zip(record.attachment.as_ref()) {
+            let attachment = self.attachment(volume, Duration::ZERO).await?;
+            if meta::uid(&attachment) != uid {
+                return Err("it was attached anew meanwhile".into());
+            }
+            request.publish_context = texts(&attachment["status"]["attachmentMetadata"]);
         }
         self.add_tokens(&pod, &object, &mut request).await?;
         self.publish(&driver, &wanted, request).await

@@ -207,6 +207,8 @@ impl Registry {
         };
         if sort == Sort::Devices {
             keep(Capabilities::default());
+            // A withdrawal that is under way would take along what it publishes next.
+            drop(self.announcing.lock().await);
             return Ok(endpoint);
         }
         let mut node = NodeClient::new(over(connect(&endpoint).await?));

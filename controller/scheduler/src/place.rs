@@ -12,6 +12,9 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A search for devices may be long. After so many that found none, a round ends, and what it has decided is written.
+const SEARCHES_IN_VAIN_MAX: usize = 8;
+
 impl Scheduler {
     /// Decides for pods that wait: higher priorities first, then the older. What it decides to bind counts from then on, see
     /// [`Scheduler::forget`].
@@ -25,10 +28,15 @@ impl Scheduler {
         }
         self.wake(now);
         let mut decided = self.settle_kept(now, budget);
+        let mut searches_in_vain = 0;
         for _ in decided.len()..budget {
-            let Some((class, pod)) = self.queue.first() else { break };
+            let Some((class, pod)) = self.queue.first().filter(|_| searches_in_vain < SEARCHES_IN_VAIN_MAX) else {
+                break;
+            };
             // A pod is placed after its decision, so that half a decision leaves nothing behind.
             let chosen = std::panic::catch_unwind(AssertUnwindSafe(|| self.choose(class, random)));
+            searches_in_vain +=
+                usize::from(!self.state.classes[class].facts.devices.is_empty() && !matches!(chosen, Ok(Ok(_))));
             match chosen {
                 Ok(Ok(node)) => decided.push(self.assume(pod, node)),
                 Ok(Err(message)) => match self.make_room(class, pod, now, &message) {

@@ -73,6 +73,13 @@ impl Scheduler {
         if !facts.preempts || facts.storage.lacks.is_some() || is_taken || occupied.is_empty() {
             return None;
         }
+        // A selector that fails on a node with room is nobody's reason to go.
+        if !facts.devices.is_empty() {
+            let (state, mut search) = (&self.state, Search::new(&self.devices, &facts.devices).ok()?);
+            let mut roomy =
+                state.nodes.iter().filter(|(_, node)| crate::choice::fits(state, &state.classes[class], node));
+            roomy.try_for_each(|(_, node)| search.on(node).map(drop)).ok()?;
+        }
         let mut on: BTreeMap<NodeId, Vec<PodId>> =
             self.candidates(class, &occupied).into_iter().map(|node| (node, Vec::new())).collect();
         for (id, other) in self.pods.iter() {

@@ -30,19 +30,16 @@ fn who_joins_cannot_be_looked_into() -> Result<(), Failed> {
         let args = ["no-such-program".to_owned()].to_vec();
         let joins =
             ExecSpec { container: "main".into(), args, env: vec![("PATH".into(), path)], ..ExecSpec::default() };
-        let watch = "exec 2>/dev/null; n=0; while [ $n -lt 20000 ]; do n=$((n+1)); for p in /proc/[0-9]*; do \
+        let watch = "exec 2>/dev/null; n=0; while [ $n -lt 2000000 ]; do n=$((n+1)); for p in /proc/[0-9]*; do \
                      read name < $p/comm || continue; [ $name = skiff-pod ] || continue; \
                      if ls -l $p/exe > /dev/null; then echo open; else echo shut; fi; exit 0; done; done";
-        let (joined, watched) = tokio::join!(
-            async {
-                match pod.exec(joins, false).await {
-                    Ok(mut session) => session.wait().await.map(drop),
-                    Err(error) => Err(error),
-                }
-            },
-            fixture.exec(&pod, "main", watch),
-        );
-        holds("the program was not found", joined.is_err())?;
+        // Again and again, until it was seen.
+        let joining = async { while pod.exec(joins.clone(), false).await.is_err() {} };
+        let watched = tokio::select! {
+            biased;
+            watched = fixture.exec(&pod, "main", watch) => watched,
+            () = joining => return Err("a program was found that is not there".into()),
+        };
         equal(watched?.1.as_str(), "shut\n")?;
         Ok(pod.delete().await?)
     })

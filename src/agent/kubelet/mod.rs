@@ -199,7 +199,14 @@ async fn stats(
         return Ok(Json(summary).into_response());
     }
     let volumes = kubelet.volumes().await;
-    let whole = tokio::task::spawn_blocking(move || io::complete(summary, &kubelet.0.pods, &volumes)).await;
+    // One at a time: a walk through all files goes on when its client has left, on a thread that pods need to start.
+    static WALK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let turn = WALK.lock().await;
+    let walk = move || {
+        let _turn = turn;
+        io::complete(summary, &kubelet.0.pods, &volumes)
+    };
+    let whole = tokio::task::spawn_blocking(walk).await;
     Ok(Json(whole.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")))?).into_response())
 }
 

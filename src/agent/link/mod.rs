@@ -69,6 +69,8 @@ struct Inner {
     outbox: Mutex<Outbox>,
     wake: Notify,
     applied: AtomicU64,
+    /// Held from making the node's status to queueing it: an older one must not come last.
+    telling: Mutex<()>,
     beat_now: watch::Sender<u64>,
     /// What this node and its pods use: told with the next heartbeat.
     usage: watch::Sender<Option<pb::Usage>>,
@@ -128,6 +130,7 @@ impl Link {
             outbox: Mutex::default(),
             wake: Notify::new(),
             applied: AtomicU64::new(0),
+            telling: Mutex::default(),
             beat_now: watch::Sender::new(0),
             usage: watch::Sender::new(None),
             holds: AtomicBool::new(false),
@@ -315,6 +318,7 @@ impl Link {
     }
 
     fn tell_node_status(&self) {
+        let _one = lock(&self.inner.telling);
         let ready = self.inner.ready.load(Ordering::Acquire);
         let (pressure, more) = (*lock(&self.inner.pressure), self.conditions());
         let mut status = self.inner.machine.status(ready, pressure, &more);

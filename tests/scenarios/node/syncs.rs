@@ -114,6 +114,7 @@ pub(super) fn cut_at_each(node: &Node) -> anyhow::Result<()> {
         let Some(instant) = next() else { break };
         ensure!(cuts < 50, "there is no end to {}", node.read(SEEN));
         survival::cut(node, if instant.starts_with("journal") { 1 } else { 2 })?;
+        let _ = fs::remove_file(node.path("out/early"));
         node.cluster.host.restart(NAME)?;
     }
     let seen = node.read(SEEN);

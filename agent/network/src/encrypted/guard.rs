@@ -47,7 +47,22 @@ pub fn guard(config: &Config) -> Result<()> {
                 }
             }
         }
+        // Or whoever is on the wire would be led into the tunnel, as this node.
+        batch
+            .add_rule("in", &[Expr::within(Load::Destination, ranges.services, true), verdict(Verdict::Drop)].concat());
         nft.commit("make the nftables table that keeps pods' packets off the wire", batch)?;
+    }
+    Ok(())
+}
+
+/// Makes it again where somebody has taken it away, as a reload of the machine's firewall does.
+pub fn keep(config: &Config) -> Result<()> {
+    let mut nft = Nft::open()?;
+    for ranges in &config.ranges {
+        if !nft.has_table(Family::of(ranges.pods.base()), TABLE)? {
+            tracing::warn!("somebody removed the nftables table {TABLE}; it is made again");
+            return guard(config);
+        }
     }
     Ok(())
 }

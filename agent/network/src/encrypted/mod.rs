@@ -16,7 +16,7 @@ use skiff_netlink::wireguard::{Key, Remote, Wireguard};
 
 use crate::config::{Config, Peer};
 use crate::peers::Way;
-pub(crate) use guard::guard;
+pub(crate) use guard::{guard, keep as keep_guard};
 use userspace::{Order, Userspace};
 
 pub const DEVICE: &str = "skiff.wg";

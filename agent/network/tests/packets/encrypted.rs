@@ -107,6 +107,21 @@ async fn the_wire_carries_no_plaintext_whatever_is_missing() {
     assert_eq!(ear.recv(&mut [0; 100]).unwrap(), 1, "and it is the first");
 }
 
+#[tokio::test]
+async fn no_service_leads_in_from_the_wire_also_after_a_flush() {
+    if !may_run("no_service_leads_in_from_the_wire") {
+        return;
+    }
+    let [one, two] = two_nodes("flushed", Overlay::Wireguard).await;
+    let web = pod(&one, "web", vec![]).await;
+    serve(&web.namespace, 8080, SECRET);
+    sh(&one.namespace, "nft flush ruleset");
+    one.network.set_services(service(&[web.ip], Protocol::Tcp, Some(30080), None)).await.unwrap();
+    sh(&two.namespace, &format!("nft flush ruleset; ip route add {SERVICE} via 172.31.9.1"));
+    answers(&two.namespace, (one.ip, 30080));
+    assert!(!crate::policies::tcp(&two.namespace, (SERVICE, 80)));
+}
+
 struct Foreign(Child, String);
 
 impl Drop for Foreign {

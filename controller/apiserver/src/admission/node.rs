@@ -130,11 +130,11 @@ fn node_write(node: &str, operation: Operation, name: &str, new: &Value, old: &V
         Operation::Create if !labels.is_empty() => {
             Some(format!("node {node:?} is not allowed to set the following labels: {labels}"))
         }
-        Operation::Create => None,
         // Before the leader has given it one, it could name another's, and be sent that one's packets.
         _ if differs(&["spec", "podCIDR"]) || differs(&["spec", "podCIDRs"]) => {
             Some(format!("node {node:?} is not allowed to set podCIDR"))
         }
+        Operation::Create => None,
         _ if differs(&["spec", "taints"]) => Some(format!("node {node:?} is not allowed to modify taints")),
         _ if !labels.is_empty() => Some(format!("is not allowed to modify labels: {labels}")),
         _ if meta::owner_references(new) != meta::owner_references(old) => {

@@ -62,12 +62,12 @@ async fn a_watch_is_not_told_in_yaml() -> anyhow::Result<()> {
 #[tokio::test]
 async fn what_nothing_acts_on_is_told() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let drivers = "/apis/storage.k8s.io/v1/csidrivers";
-    let driver = json!({"metadata": {"name": "i"}, "spec": {"requiresRepublish": true}});
-    let made = admin(&cluster, "POST", drivers, "", &driver).await?;
+    let classes = "/apis/resource.k8s.io/v1/deviceclasses";
+    let class = json!({"metadata": {"name": "i"}, "spec": {"extendedResourceName": "example.com/b"}});
+    let made = admin(&cluster, "POST", classes, "", &class).await?;
     assert_eq!(made.code, 201);
-    assert!(made.warnings.iter().any(|w| w.contains("not again yet")), "{:?}", made.warnings);
-    let updated = admin(&cluster, "PUT", &format!("{drivers}/i"), "", &driver).await?;
+    assert!(made.warnings.iter().any(|w| w.contains("claims only")), "{:?}", made.warnings);
+    let updated = admin(&cluster, "PUT", &format!("{classes}/i"), "", &class).await?;
     assert_eq!((updated.code, updated.warnings.len()), (200, 1), "{}", updated.text);
     let map = json!({"metadata": {"name": "m"}});
     let quiet = admin(&cluster, "POST", "/api/v1/namespaces/default/configmaps", "", &map).await?;

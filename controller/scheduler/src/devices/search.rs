@@ -98,6 +98,13 @@ impl<'a> Search<'a> {
             }
             requests.push(choices);
         }
+        // Too few are too few in any order.
+        let least =
+            requests.iter().filter_map(|ways| ways.iter().map(|way| way.count).min()).fold(0, usize::saturating_add);
+        let free: BTreeSet<_> = requests.iter().flatten().flat_map(|way| &way.among).map(|offer| &offer.id).collect();
+        if least > free.len() {
+            return Ok(None);
+        }
         let mut attempt = Attempt::default();
         if !attempt.meet(&requests) {
             if attempt.steps > NODE_STEPS_MAX {
