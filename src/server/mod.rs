@@ -297,6 +297,16 @@ fn api_config(shared: &Shared) -> anyhow::Result<ApiConfig> {
     Ok(config)
 }
 
+fn controller_settings(shared: &Shared) -> Settings {
+    Settings {
+        ca: shared.authority.bundle(),
+        eviction_grace_ms: shared.options.eviction_grace_ms,
+        event_ttl_seconds: 3600,
+        balancer_pool: shared.options.balancer_pool.clone(),
+        pod_ranges: shared.ranges.pods.clone(),
+    }
+}
+
 async fn start_api(
     shared: &Arc<Shared>,
     listener: std::net::TcpListener,
@@ -351,13 +361,7 @@ async fn start_api(
         }
     });
     if options.controllers {
-        let settings = Settings {
-            ca: shared.authority.bundle(),
-            eviction_grace_ms: options.eviction_grace_ms,
-            event_ttl_seconds: 3600,
-            balancer_pool: options.balancer_pool.clone(),
-            pod_ranges: shared.ranges.pods.clone(),
-        };
+        let settings = controller_settings(shared);
         let (name, bundles) = (options.name.clone(), shared.authority.bundles());
         let candidate = Candidate { reached, name, api: api.clone(), view, changes, settings, bundles };
         tokio::spawn(leader::run(candidate, (beats, renewals), drivers::dial(calls), shared.clone()));

@@ -1,7 +1,7 @@
 //! Cluster DNS, answered on each node from watched state.
 //!
-//! Every node has the cluster DNS address on its own loopback, so a pod's question never leaves the node, passes no translation and no connection
-//! tracking (the cause of five-second stalls elsewhere), and is answered from memory.
+//! Every node has the cluster DNS address on its own loopback, so a pod's question never leaves the node, passes no translation
+//! (the cause of five-second stalls elsewhere), and is answered from memory.
 //!
 //! - [`zone::Zone`] is what the cluster's names mean, built from Services and EndpointSlices. Pure.
 //! - [`answer::answer`] turns a question into an answer or into "ask upstream". Pure.

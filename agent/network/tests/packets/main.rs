@@ -6,6 +6,7 @@ mod many;
 mod nodes;
 mod policies;
 mod relayed;
+mod sctp;
 mod wires;
 
 use std::collections::BTreeMap;

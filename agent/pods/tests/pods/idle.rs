@@ -46,12 +46,15 @@ fn odd_states_cost_nothing() -> Result<(), Failed> {
         for name in ["held", "ended"] {
             node.until(&format!("{name} is gone"), |news| news.gone.contains(&name.to_owned())).await?;
         }
-        let before = cpu();
-        let window = Duration::from_millis(1_500);
-        tokio::time::sleep(window).await;
-        let used = cpu() - before;
-        if used > window / 50 {
-            return Err(format!("an idle agent used {used:?} of {window:?}").into());
+        // The first window may have the last of the clearing up in it.
+        for is_last in [false, true] {
+            let (before, window) = (cpu(), Duration::from_millis(1_500));
+            tokio::time::sleep(window).await;
+            match cpu() - before {
+                used if used <= window / 50 => break,
+                used if is_last => return Err(format!("an idle agent used {used:?} of {window:?}").into()),
+                _ => {}
+            }
         }
         let count = |name: &str| node.news.lock().unwrap().gone.iter().filter(|gone| *gone == name).count();
         equal((count("held"), count("ended")), (1, 1))?;

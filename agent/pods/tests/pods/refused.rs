@@ -47,15 +47,23 @@ fn what_nobody_would_give() -> Result<(), Failed> {
         };
         node.apply("class", pod(json!({"runtimeClassName": "kata"}), json!({})));
         node.apply("fc", pod(json!({"volumes": [{"name": "v", "fc": {}}]}), json!({})));
-        node.apply("armor", pod(json!({}), json!({"appArmorProfile": {"type": "RuntimeDefault"}})));
+        node.apply(
+            "armor",
+            pod(json!({}), json!({"appArmorProfile": {"type": "Localhost", "localhostProfile": "nobodys"}})),
+        );
         let local = json!({"seccompProfile": {"type": "Localhost", "localhostProfile": "x.json"}});
         node.apply("local", pod(json!({}), local));
         node.until("a sandbox fails", |news| news.events.iter().any(|event| event.name == "class")).await?;
         node.happened("FailedCreatePodSandBox", "no runtime for")?;
         node.until("a mount fails", |news| news.events.iter().any(|event| event.name == "fc")).await?;
         node.happened("FailedMount", "of a kind that this node cannot provide")?;
-        node.until_phase("armor", "Failed").await?;
-        equal(node.status("armor").reason.as_deref(), Some("AppArmor"))?;
+        if std::fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|said| said.starts_with(b"Y")) {
+            node.until_event("armor", "Failed").await?;
+            node.happened("Failed", "apparmor profile not found")?;
+        } else {
+            node.until_phase("armor", "Failed").await?;
+            equal(node.status("armor").reason.as_deref(), Some("AppArmor"))?;
+        }
         node.until("the container is refused", |news| {
             let list =
                 news.statuses.get("local").and_then(|status| status.container_statuses.clone()).unwrap_or_default();

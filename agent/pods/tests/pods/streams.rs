@@ -157,7 +157,12 @@ fn a_terminal_has_its_size_from_the_start() -> Result<(), Failed> {
         let streams = idle(node).await?;
         let sized = ExecRequest { tty: true, window: Some((132, 43)), ..request("c", &["stty", "size"], false) };
         let mut exec = streams.exec(&sized).await?;
-        equal(next(&mut exec).await?, Bytes::from_static(b"43 132\r\n"))
+        // A terminal writes the end of a line by itself.
+        let mut line = Vec::new();
+        while !line.ends_with(b"\n") {
+            line.extend(next(&mut exec).await?);
+        }
+        equal(line.as_slice(), b"43 132\r\n")
     })
 }
 

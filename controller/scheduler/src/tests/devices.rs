@@ -152,8 +152,12 @@ fn requests_and_constraints_are_met_together() {
     check(one, json!({"requests": [{"name": "r", "firstAvailable": ways}]}), "n2(ab)");
     check(one, exactly(&[json!({"deviceClassName": "fpga"})]), "device class fpga does not exist");
     check(one, exactly(&[json!({"adminAccess": true})]), "adminAccess is not supported");
-    let many: Vec<_> = (0..20).map(|n| json!({"name": n.to_string()})).collect();
-    check(&[json!({"devices": many})], exactly(&vec![json!({}); 21]), "more combinations");
+    let many: Vec<_> = (0..20).map(|n| json!({"name": n.to_string(), "attributes": {"bus": {"int": n / 2}}})).collect();
+    let many = &[json!({"devices": many})];
+    check(many, exactly(&vec![json!({}); 21]), "claims. no new claims");
+    let mut apart = exactly(&vec![json!({}); 11]);
+    apart["constraints"] = json!([{"distinctAttribute": "x.io/bus"}]);
+    check(many, apart, "more combinations");
 }
 
 #[test]

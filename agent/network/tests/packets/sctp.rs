@@ -1,0 +1,50 @@
+//! SCTP through a Service and a policy, where the kernel has it: that of `tests/other-kernel` does.
+
+use std::fs::File;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use nix::sys::socket::{
+    AddressFamily, Backlog, SockFlag, SockProtocol, SockType, SockaddrStorage, bind, connect, listen, setsockopt,
+    socket, sockopt,
+};
+use nix::sys::time::TimeVal;
+use skiff_netlink::netns;
+use skiff_network::policies::allowed::Ports;
+use skiff_network::policies::state::Isolation;
+use skiff_network::{Overlay, Protocol};
+
+use crate::nodes::{may_run, pod, two_nodes};
+use crate::policies::{allowed, group, policies};
+use crate::{SERVICE, service};
+
+fn open() -> nix::Result<OwnedFd> {
+    socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, SockProtocol::Sctp)
+}
+
+fn at(ip: IpAddr, port: u16) -> SockaddrStorage {
+    SocketAddr::new(ip, port).into()
+}
+
+fn reaches_the_service(from: &File) -> bool {
+    let client = netns::inside_file(from, open).unwrap().unwrap();
+    setsockopt(&client, sockopt::SendTimeout, &TimeVal::new(2, 0)).unwrap();
+    connect(client.as_raw_fd(), &at(SERVICE, 80)).is_ok()
+}
+
+#[tokio::test]
+async fn associations_are_led_and_refused() {
+    if !may_run("associations_are_led_and_refused") || open().is_err() {
+        return eprintln!("skipped: it needs a kernel with SCTP");
+    }
+    let [one, two] = two_nodes("sctp", Overlay::Auto).await;
+    let (a, b) = (pod(&one, "pod-a", vec![]).await, pod(&two, "pod-b", vec![]).await);
+    let server = netns::inside_file(&a.namespace, open).unwrap().unwrap();
+    bind(server.as_raw_fd(), &at(a.ip, 8080)).and_then(|()| listen(&server, Backlog::MAXCONN)).unwrap();
+    two.network.set_services(service(&[a.ip], Protocol::Sctp, None, None)).await.unwrap();
+    for (protocol, expect) in [(Protocol::Sctp, true), (Protocol::Tcp, false)] {
+        let ingress = allowed(&[(group(), Ports::numbers(protocol, 8080, 8080))]);
+        one.network.set_policies(policies(Isolation { ingress, egress: None }, &[&b.ip.to_string()])).await.unwrap();
+        assert_eq!(reaches_the_service(&b.namespace), expect, "where {protocol:?} is allowed");
+    }
+}
