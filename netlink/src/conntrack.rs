@@ -45,9 +45,9 @@ pub enum Among {
     Unanswered,
 }
 
-/// Deletes the flows of a family that `matches` picks, and says how many.
-pub fn delete(socket: &mut Socket, family: Family, among: Among, matches: impl Fn(&Flow) -> bool) -> Result<usize> {
-    let mut doomed = Vec::new();
+/// The flows of a family that `matches` picks.
+pub fn find(socket: &mut Socket, family: Family, among: Among, matches: impl Fn(&Flow) -> bool) -> Result<Vec<Flow>> {
+    let mut found = Vec::new();
     let mut message = Message::new(SUBSYSTEM | GET, 0);
     message.raw(&[family as u8, 0, 0, 0]);
     if among == Among::Unanswered {
@@ -58,9 +58,14 @@ pub fn delete(socket: &mut Socket, family: Family, among: Among, matches: impl F
         Among::Unanswered => !flow.answered,
     };
     socket.dump("list the tracked connections", message, |_, payload| {
-        doomed.extend(flow_of(payload).filter(|flow| is_among(flow) && matches(flow)));
+        found.extend(flow_of(payload).filter(|flow| is_among(flow) && matches(flow)));
     })?;
-    for flow in &doomed {
+    Ok(found)
+}
+
+/// One that is gone is not an error.
+pub fn delete(socket: &mut Socket, family: Family, flows: &[Flow]) -> Result<()> {
+    for flow in flows {
         let mut message = Message::new(SUBSYSTEM | DELETE, 0);
         message.raw(&[family as u8, 0, 0, 0]).nest(CTA_TUPLE_ORIG, |tuple| write_tuple(tuple, &flow.original));
         match socket.request("delete a tracked connection", message) {
@@ -68,7 +73,7 @@ pub fn delete(socket: &mut Socket, family: Family, among: Among, matches: impl F
             _ => {}
         }
     }
-    Ok(doomed.len())
+    Ok(())
 }
 
 fn flow_of(payload: &[u8]) -> Option<Flow> {

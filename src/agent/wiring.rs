@@ -162,7 +162,8 @@ pub async fn follow(
     let mut derived = Derived::new(node.clone(), names.empty.clone(), ranges(&welcome));
     let mut in_force = InForce { routed, ..InForce::default() };
     let mut checks = super::health::Checks::default();
-    let announced = watch::Sender::default();
+    let (announced, applied) = (watch::Sender::default(), watch::Sender::default());
+    tokio::spawn(acknowledge(link.clone(), network.clone(), applied.subscribe()));
     tokio::spawn(announce(network.clone(), announced.subscribe()));
     loop {
         let now = tables.borrow_and_update().clone();
@@ -195,12 +196,23 @@ pub async fn follow(
             let ips: BTreeSet<_> = derived.announced.values().flatten().copied().collect();
             announced.send_if_modified(|before| std::mem::replace(before, ips) != *before);
             checks.follow(&derived.health);
-            link.set_applied(now.desired.revision);
+            applied.send_replace(now.desired.revision);
         }
         tokio::select! {
             () = tokio::time::sleep(RETRY), if in_force.lacks_routes => {}
             changed = tables.changed() => if changed.is_err() { return },
         }
+    }
+}
+
+/// Tells the servers of each revision that is in force, once nothing is under way to the endpoints that it took away.
+async fn acknowledge(link: Link, network: Network, mut applied: watch::Receiver<u64>) {
+    while applied.changed().await.is_ok() {
+        let revision = *applied.borrow_and_update();
+        if let Err(error) = network.settle().await {
+            tracing::warn!("connections to endpoints that went away stay tracked until they time out: {error:#}");
+        }
+        link.set_applied(revision);
     }
 }
 

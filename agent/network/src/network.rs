@@ -52,6 +52,8 @@ struct Inner {
     wanted: Wanted,
     announced: Announced,
     routing: Routing,
+    /// Since the last [`Network::settle`] some went away, or may have.
+    lost_endpoints: bool,
 }
 
 impl Network {
@@ -152,17 +154,19 @@ impl Network {
 
     /// Programs all services there are, in one transaction that holds only what changed. What `state` shares with the last one costs nothing.
     pub async fn set_services(&self, state: ServiceState) -> Result<()> {
-        let lost_endpoints = self.with(move |inner| inner.set_services(state)).await?;
-        if lost_endpoints {
-            let network = self.clone();
-            tokio::spawn(async move {
-                tokio::time::sleep(HANDSHAKE_MAX).await;
-                if let Err(error) =
-                    network.with(|inner| inner.stacks.iter_mut().try_for_each(Stack::forget_unanswered)).await
-                {
-                    tracing::warn!(%error, "connections to endpoints that went away stay tracked until they time out");
-                }
-            });
+        self.with(move |inner| inner.set_services(state)).await
+    }
+
+    /// Returns when no connection is being begun any more with an endpoint that [`Network::set_services`] has taken away: each was answered, or goes to
+    /// another with its next try. Only then may such a pod end; a busy one has dropped first packets, and would refuse their repetitions.
+    pub async fn settle(&self) -> Result<()> {
+        let are_under_way = |inner: &mut Inner| match std::mem::take(&mut inner.lost_endpoints) {
+            true => inner.stacks.iter_mut().try_fold(false, |some, stack| Ok(some || stack.has_unanswered()?)),
+            false => Ok(false),
+        };
+        if self.with(are_under_way).await? {
+            tokio::time::sleep(HANDSHAKE_MAX).await;
+            self.with(|inner| inner.stacks.iter_mut().try_for_each(Stack::forget_unanswered)).await?;
         }
         Ok(())
     }
@@ -239,6 +243,7 @@ impl Inner {
             wanted: Wanted::default(),
             announced: Announced::default(),
             routing: Routing::default(),
+            lost_endpoints: false,
             config,
         };
         // An earlier version did not.
@@ -377,10 +382,10 @@ impl Inner {
         }
     }
 
-    /// True when endpoints went away, or may have.
-    fn set_services(&mut self, state: ServiceState) -> Result<bool> {
+    fn set_services(&mut self, state: ServiceState) -> Result<()> {
         self.wanted.services = state;
-        self.reprogram()
+        self.lost_endpoints |= self.reprogram()?;
+        Ok(())
     }
 
     fn keep_guard(&self) -> Result<()> {

@@ -191,10 +191,20 @@ impl Stack {
         self.forget_flows(Among::Unanswered)
     }
 
-    /// Of the flows that rules of ours sent to a pod, forgets those whose endpoint is none any more.
+    pub fn has_unanswered(&mut self) -> Result<bool> {
+        Ok(!self.stale_flows(Among::Unanswered)?.is_empty())
+    }
+
     fn forget_flows(&mut self, among: Among) -> Result<()> {
+        let stale = self.stale_flows(among)?;
+        let Engine::Kernel { conntrack, .. } = &mut self.engine else { return Ok(()) };
+        Ok(conntrack::delete(conntrack, self.family, &stale)?)
+    }
+
+    /// Of the flows that rules of ours sent to a pod, those whose endpoint is none any more.
+    fn stale_flows(&mut self, among: Among) -> Result<Vec<conntrack::Flow>> {
         let (Some(programmed), Engine::Kernel { conntrack, .. }) = (&self.programmed, &mut self.engine) else {
-            return Ok(());
+            return Ok(Vec::new());
         };
         let stale = |flow: &conntrack::Flow| {
             let at = Endpoint { ip: flow.reply.source, port: flow.reply.source_port };
@@ -202,8 +212,7 @@ impl Stack {
                 flow.original.destination != at.ip && self.cluster.iter().any(|range| range.contains(at.ip));
             sent_there && !programmed.leads_to(flow.original.protocol, at)
         };
-        conntrack::delete(conntrack, self.family, among, stale)?;
-        Ok(())
+        Ok(conntrack::find(conntrack, self.family, among, stale)?)
     }
 
     /// What the table should hold, as it follows on what it holds.

@@ -15,7 +15,7 @@ use std::io::{ErrorKind, Read};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nodes::{TestPod, ask, config, may_run, of_families, open, path_of, pod, serve, two_nodes};
 use skiff_netlink::netns;
@@ -216,7 +216,7 @@ fn ask_from(namespace: &File, port: u16, to: (IpAddr, u16)) -> std::io::Result<S
     netns::inside_file(namespace, || {
         let socket = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
         setsockopt(&socket, sockopt::ReuseAddr, &true)?;
-        setsockopt(&socket, sockopt::SendTimeout, &nix::sys::time::TimeVal::new(0, 300_000))?;
+        setsockopt(&socket, sockopt::SendTimeout, &nix::sys::time::TimeVal::new(2, 0))?;
         // Closed by a reset, so that the port is free at once.
         setsockopt(&socket, sockopt::Linger, &nix::libc::linger { l_onoff: 1, l_linger: 0 })?;
         bind(socket.as_raw_fd(), &SockaddrIn::new(0, 0, 0, 0, port))?;
@@ -240,13 +240,8 @@ async fn a_port_that_was_used_towards_a_dead_endpoint_is_good_again() {
     one.network.set_services(service(&[nobody], Protocol::Tcp, None, None)).await.unwrap();
     ask_from(&a.namespace, 40_000, (SERVICE, 80)).unwrap_err();
     one.network.set_services(service(&[b.ip], Protocol::Tcp, None, None)).await.unwrap();
-    let begun = Instant::now();
-    let answer = loop {
-        match ask_from(&a.namespace, 40_000, (SERVICE, 80)) {
-            Ok(answer) => break answer,
-            Err(e) => assert!(begun.elapsed() < Duration::from_secs(5), "{e}"),
-        }
-    };
+    one.network.settle().await.unwrap();
+    let answer = ask_from(&a.namespace, 40_000, (SERVICE, 80)).unwrap();
     assert!(answer.starts_with("b "), "{answer}");
     for node in [&one, &two] {
         node.network.teardown().await.unwrap();
