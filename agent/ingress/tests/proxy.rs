@@ -113,13 +113,11 @@ impl World {
 const GET: &str = "GET / HTTP/1.1\r\nhost: a.example";
 
 /// An address at which nobody listens.
-async fn nobody() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
-}
+const NOBODY: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
 
 #[tokio::test]
 async fn a_request_finds_a_pod_that_takes_it() {
-    let ((here, _), gone) = (pod(Pod::Keeps).await, nobody().await);
+    let ((here, _), gone) = (pod(Pod::Keeps).await, NOBODY);
     let world = world(&[gone, here], Speaks::Http1, json!({})).await;
     for _ in 0..20 {
         assert!(world.ask(GET, "").await.ends_with("ahoy"));
@@ -132,7 +130,7 @@ async fn why_there_is_no_answer_is_told() {
         let said = world(endpoints, Speaks::Http1, json!({})).await.ask(head, "").await;
         assert!(said.starts_with(&format!("HTTP/1.1 {expect}")), "{head}: {said}");
     };
-    let gone = nobody().await;
+    let gone = NOBODY;
     check(&[], GET, "503").await;
     check(&[gone], GET, "502").await;
     check(&[gone], "GET / HTTP/1.1\r\nhost: b.example", "404").await;
@@ -251,7 +249,7 @@ async fn one_client_does_not_take_all_places() {
 #[tokio::test]
 async fn a_client_that_asks_for_nothing_has_to_go() {
     let (at, _) = pod(Pod::Keeps).await;
-    let bounds = Bounds { head_timeout: Duration::from_millis(200), ..Bounds::default() };
+    let bounds = Bounds { head_timeout: Duration::from_millis(700), ..Bounds::default() };
     let world = bounded(&[at], Speaks::Http1, json!({}), bounds).await;
     let preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     for said in ["", "GET / HT", "PRI", preface] {

@@ -79,7 +79,11 @@ pub fn cut(node: &Node, how: u32) -> anyhow::Result<()> {
     let has_it = |device: &PathBuf| {
         std::fs::read_to_string(device.join("loop/backing_file")).is_ok_and(|file| file.starts_with(node.local.dir()))
     };
-    wait_until("the disk is let go", || Ok(!below(Path::new("/sys/block")).iter().any(has_it)))?;
+    wait_until("the disk is let go", || {
+        // One that was only just forked had no name yet.
+        end(helpers(node, ""));
+        Ok(!below(Path::new("/sys/block")).iter().any(has_it))
+    })?;
     // They would have gone with the kernel.
     groups.iter().try_for_each(Cgroup::destroy)?;
     Ok(())

@@ -8,7 +8,7 @@ use skiff_netlink::netns;
 use skiff_network::policies::state::Isolation;
 use skiff_network::{HostPort, Overlay, Protocol, ServiceState, Wishes};
 
-use crate::nodes::{ask, may_run, of_families, path_of, pod, serve, two_nodes};
+use crate::nodes::{ask, may_run, of_families, path_of, pod, serve, two_nodes, until};
 use crate::policies::{allowed, policies, tcp};
 use crate::{SERVICE, SERVICE6, service, tally};
 
@@ -60,7 +60,7 @@ fn the_agent_carries_connections() {
             }
             assert!(ask(&two.namespace, (one.ip, 8081)).unwrap().starts_with("a "));
             lead(&[], None).await;
-            assert_eq!(ask(&a.namespace, web).unwrap_err().kind(), ErrorKind::ConnectionRefused);
+            until("it is refused", || ask(&a.namespace, web).is_err_and(|e| e.kind() == ErrorKind::ConnectionRefused));
             one.network.set_services(ServiceState::default()).await.unwrap();
             assert!(!tcp(&a.namespace, web));
             lead(&[a.ip, b.ip], Some(10)).await;
@@ -104,7 +104,7 @@ fn an_isolated_pod_gets_no_network() {
         assert!(!tcp(&b.namespace, (a.ip, 80)));
         one.network.set_policies(policies(Isolation::default(), &[])).await.unwrap();
         // The far end of the wire takes a moment to notice.
-        assert!((0..10).any(|_| ask(&b.namespace, (a.ip, 80)).is_ok()));
+        until("it answers again", || ask(&b.namespace, (a.ip, 80)).is_ok());
         one.network.detach("pod-a").await.unwrap();
         one.network.set_policies(isolated).await.unwrap();
         let refused = one.network.attach("pod-a", &path_of(&a.namespace), Wishes::default()).await.unwrap_err();

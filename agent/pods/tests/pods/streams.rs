@@ -63,12 +63,13 @@ fn exec_relays_while_the_program_runs() -> Result<(), Failed> {
             for _ in 0..MANY_BYTES / 65536 {
                 let _ = stdin.send(Bytes::from(vec![b'x'; 65536])).await;
             }
+            stdin
         });
         let mut seen = 0;
         while seen < MANY_BYTES {
             seen += next(&mut exec).await?.len();
         }
-        feed.await?;
+        drop(feed.await?);
         // The input has ended, the output has not.
         equal(next(&mut exec).await?, Bytes::from_static(b"end\n"))?;
         equal(exec.exit.await?, Ok(0))

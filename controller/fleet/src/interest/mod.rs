@@ -188,7 +188,7 @@ impl Interest {
 
     /// Everything up to `revision` is taken in.
     pub fn reached(&mut self, revision: u64) {
-        self.revision = revision;
+        (self.revision, self.routed_at) = (revision, 0);
     }
 
     /// Looks again at the deletions that are held back: somebody has acknowledged, or time has passed.
