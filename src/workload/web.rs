@@ -2,7 +2,6 @@
 //! last answer is out.
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::{Request, Response};
@@ -12,8 +11,12 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::task::TaskTracker;
+
+/// Connections that may wait to be accepted: Linux's own bound, as Go's servers ask for. Of the 128 that Rust's library asks for, a pod that waits for a processor
+/// has too few: the kernel forgets clients that take themselves for connected, and resets them if they try again after the pod has ended.
+const BACKLOG: u32 = 4096;
 
 /// A web server that answers with pod, node, version and what DNS says.
 #[derive(clap::Args, Debug)]
@@ -28,7 +31,7 @@ pub struct WebArgs {
 
 /// Serves until SIGTERM.
 pub async fn run(args: WebArgs) -> anyhow::Result<()> {
-    let listener = TcpListener::bind(args.listen).await?;
+    let listener = listen(args.listen)?;
     let var = |name: &str| std::env::var(name).unwrap_or_default();
     let who = Arc::new(json!({"pod": var("POD_NAME"), "node": var("NODE_NAME"), "version": var("VERSION")}));
     let lookup = Arc::new(args.lookup);
@@ -48,13 +51,23 @@ pub async fn run(args: WebArgs) -> anyhow::Result<()> {
         }
     }
     // Whoever the kernel has connected already waits for an answer: closing the listener would reset these connections.
-    while let Some(Ok((stream, _))) = listener.accept().now_or_never() {
-        serve(stream);
+    // The kernel itself is asked, because tokio says "not now" also when it only wants other tasks to have their turn.
+    let listener = listener.into_std()?;
+    while let Ok((stream, _)) = listener.accept() {
+        stream.set_nonblocking(true)?;
+        serve(TcpStream::from_std(stream)?);
     }
     drop(listener);
     connections.close();
     let _ = tokio::time::timeout(Duration::from_secs(10), connections.wait()).await;
     Ok(())
+}
+
+fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 async fn answer(
