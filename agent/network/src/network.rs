@@ -77,10 +77,10 @@ impl Network {
     pub async fn detach(&self, uid: &str) -> Result<()> {
         let (uid, of) = (uid.to_owned(), uid.to_owned());
         let wire = move |inner: &mut Inner| {
-            Ok((inner.namespace.try_clone()?, inner.wanted.pods.get(&of).map(|pod| pod.device)))
+            Ok((inner.namespace.try_clone()?, inner.wanted.pods.get(&of).and_then(|pod| pod.device)))
         };
         // The kernel waits some 30 ms for each device that goes, or for many together: not under the lock.
-        if let (namespace, Some(device @ 1..)) = self.with(wire).await? {
+        if let (namespace, Some(device)) = self.with(wire).await? {
             let delete = move || netns::inside_file(&namespace, || Rt::open()?.delete_link(device))?;
             tokio::task::spawn_blocking(delete).await??;
         }
@@ -135,7 +135,10 @@ impl Network {
     pub(crate) async fn adopt(&self, uid: &str, ips: Vec<IpAddr>, host_ports: Vec<HostPort>) -> Result<()> {
         let (uid, some_ports) = (uid.to_owned(), !host_ports.is_empty());
         self.with(move |inner| {
-            inner.wanted.pods.insert(uid.clone(), Attached { ips: ips.clone(), device: 0, is_open: true, host_ports });
+            inner
+                .wanted
+                .pods
+                .insert(uid.clone(), Attached { ips: ips.clone(), device: None, is_open: true, host_ports });
             inner.stacks.iter_mut().try_for_each(|stack| stack.follow_pod(&uid, &ips, &inner.wanted))?;
             // Rules that an earlier process left stay until the services are known.
             if some_ports && inner.stacks.iter().all(Stack::is_programmed) {
@@ -268,7 +271,7 @@ impl Inner {
             if ips.iter().all(|ip| self.stacks.iter_mut().any(|stack| stack.pool.adopt(*ip))) {
                 let host_ports = remembered.get(&uid).cloned().unwrap_or_default();
                 let is_open = ips.iter().all(|ip| pods::is_open(routes, link.index, *ip));
-                self.wanted.pods.insert(uid, Attached { ips, device: link.index, is_open, host_ports });
+                self.wanted.pods.insert(uid, Attached { ips, device: Some(link.index), is_open, host_ports });
             } else {
                 tracing::warn!(
                     uid,
@@ -305,7 +308,7 @@ impl Inner {
         let connected = pods::connect(&mut self.rt, &wire);
         let device = connected.inspect_err(|_| self.free(&ips)).with_context(|| format!("attach pod {uid}"))?;
         let some_ports = !wishes.host_ports.is_empty();
-        let pod = Attached { ips: ips.clone(), device, is_open: false, host_ports: wishes.host_ports };
+        let pod = Attached { ips: ips.clone(), device: Some(device), is_open: false, host_ports: wishes.host_ports };
         self.wanted.pods.insert(uid.to_owned(), pod);
         if let Err(error) =
             self.enforce_policies().and_then(|()| if some_ports { self.follow_host_ports() } else { Ok(()) })
@@ -332,8 +335,8 @@ impl Inner {
     fn detach(&mut self, uid: &str) -> Result<()> {
         let Some(pod) = self.wanted.pods.get(uid) else { return Ok(()) };
         let (ips, some_ports) = (pod.ips.clone(), !pod.host_ports.is_empty());
-        if pod.device != 0 {
-            self.rt.delete_link(pod.device)?;
+        if let Some(device) = pod.device {
+            self.rt.delete_link(device)?;
         }
         self.wanted.pods.remove(uid);
         self.free(&ips);
@@ -351,15 +354,17 @@ impl Inner {
     fn enforce_policies(&mut self) -> Result<()> {
         self.stacks.iter_mut().try_for_each(|stack| stack.enforce_policies(&self.wanted))?;
         let is_unheld = |uid: &str| self.stacks[0].policies.cannot_hold(uid);
-        for (uid, pod) in self.wanted.pods.iter_mut().filter(|(uid, pod)| pod.device != 0 && is_unheld(uid)) {
-            self.rt.set_down(pod.device)?;
+        for (uid, pod) in self.wanted.pods.iter_mut().filter(|(uid, _)| is_unheld(uid)) {
+            let Some(device) = pod.device else { continue };
+            self.rt.set_down(device)?;
             if std::mem::take(&mut pod.is_open) {
                 tracing::warn!(uid, "a NetworkPolicy isolates this pod now, but {}", relay::WARNING);
             }
         }
         let is_known = |uid: &str| !is_unheld(uid) && self.stacks.iter().all(|stack| stack.policies.knows(uid));
         let waiting = self.wanted.pods.iter().filter(|(uid, pod)| !pod.is_open && is_known(uid));
-        let waiting: Vec<_> = waiting.map(|(uid, pod)| (uid.clone(), pod.device, pod.ips.clone())).collect();
+        let waiting: Vec<_> =
+            waiting.filter_map(|(uid, pod)| Some((uid.clone(), pod.device?, pod.ips.clone()))).collect();
         for (uid, device, ips) in waiting {
             // First, because a table that is made again has those that are open.
             self.wanted.pods.entry(uid.clone()).and_modify(|pod| pod.is_open = true);
@@ -407,8 +412,8 @@ impl Inner {
     }
 
     fn teardown(&mut self) -> Result<()> {
-        for pod in std::mem::take(&mut self.wanted).pods.into_values().filter(|pod| pod.device != 0) {
-            self.rt.delete_link(pod.device)?;
+        for device in std::mem::take(&mut self.wanted).pods.into_values().filter_map(|pod| pod.device) {
+            self.rt.delete_link(device)?;
         }
         netns::inside_file(&self.namespace, || self.routing.end(&mut self.rt))??;
         for route in self.rt.routes()?.iter().filter(|route| route.protocol == PROTOCOL) {

@@ -31,8 +31,8 @@ pub struct Wanted {
 #[derive(Debug)]
 pub struct Attached {
     pub ips: Vec<IpAddr>,
-    /// 0 where a plugin made the link.
-    pub device: u32,
+    /// None where a plugin made the link.
+    pub device: Option<u32>,
     /// Its rules are in force: what it sends is taken for its own, and what is for it is led there.
     pub is_open: bool,
     pub host_ports: Vec<HostPort>,
@@ -149,7 +149,7 @@ impl Stack {
     }
 
     pub fn enforce_policies(&mut self, wanted: &Wanted) -> Result<()> {
-        let pods = self.pods(wanted).filter(|(.., pod)| pod.device != 0).map(|(uid, ip, _)| (uid, ip));
+        let pods = self.pods(wanted).filter(|(.., pod)| pod.device.is_some()).map(|(uid, ip, _)| (uid, ip));
         self.policies.reach(pods)
     }
 
@@ -236,18 +236,19 @@ impl Stack {
     fn rebuild(&mut self, wanted: &Wanted) -> Result<()> {
         self.programmed = None;
         let program = self.program(&Program::default(), wanted);
-        let mut batch = Batch::new(self.family, TABLE);
-        batch.add_table();
-        batch.delete_table();
-        layout::base(&mut batch, &self.ranges, &self.cluster, self.node_ip);
         let open = self.pods(wanted).filter(|(.., pod)| pod.is_open).flat_map(|(uid, ip, _)| keys(uid, ip));
-        for (set, key) in open.chain(self.dns_ip.map(|ip| (OWN_ADDRESSES, octets(ip)))) {
-            batch.add_elements(set, &[(key, Data::None)]);
-        }
-        change(&mut batch, &Program::default(), &program);
+        let own = open.chain(self.dns_ip.map(|ip| (OWN_ADDRESSES, octets(ip))));
         match &mut self.engine {
-            Engine::Kernel { nft, .. } => nft.commit("make the nftables table skiff", batch)?,
             Engine::Relay(relay) => relay.follow(&program)?,
+            Engine::Kernel { nft, .. } => {
+                let mut batch = Batch::new(self.family, TABLE);
+                batch.add_table();
+                batch.delete_table();
+                layout::base(&mut batch, &self.ranges, &self.cluster, self.node_ip);
+                own.for_each(|(set, key)| batch.add_elements(set, &[(key, Data::None)]));
+                change(&mut batch, &Program::default(), &program);
+                nft.commit("make the nftables table skiff", batch)?;
+            }
         }
         self.programmed = Some(program);
         Ok(())
