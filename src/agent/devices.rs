@@ -26,7 +26,7 @@ pub fn start(link: &Link, dir: &Path) -> Devices {
                 .iter()
                 .map(|(name, offer)| (name.clone(), [offer.count, offer.healthy.len()]))
                 .collect();
-            link.has_devices(counts);
+            link.change_state(|state| state.devices = counts);
             tokio::time::sleep(TELL_AT_MOST_EVERY).await;
         }
     });

@@ -28,7 +28,7 @@ pub async fn tell(store: ImageStore, link: Link) {
         if let Ok(mut images) = tokio::task::spawn_blocking(move || store.list()).await {
             images.sort_by_key(|image| Reverse(image.size_bytes));
             let listed = |image: ImageRecord| json!({"names": ([image.repo_digests, image.names].concat()), "sizeBytes": image.size_bytes});
-            link.has_images(images.into_iter().take(LISTED_MAX).map(listed).collect());
+            link.change_state(|state| state.images = Some(images.into_iter().take(LISTED_MAX).map(listed).collect()));
         }
         tokio::time::sleep(LISTED_EVERY).await;
     }

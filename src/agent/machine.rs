@@ -8,6 +8,7 @@ use skiff_api::fencing::FENCES;
 use skiff_api::ingress::PORTS;
 use skiff_api::quantity::{Format, Quantity};
 use skiff_pods::{NodeCapacity, Pressure};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::Path;
@@ -34,13 +35,51 @@ pub struct Machine {
     machine_id: String,
 }
 
-/// What the agent says of its node beside the conditions that every node has.
+/// One of `status.conditions` of the Node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Condition {
     pub kind: &'static str,
     pub status: bool,
     pub reason: &'static str,
     pub message: String,
+}
+
+/// What changes of a node while its agent runs.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct State {
+    /// Its network is up.
+    pub is_wired: bool,
+    /// Its machine is being shut down.
+    pub goes_down: bool,
+    /// What it is short of.
+    pub pressure: Pressure,
+    /// Whether it serves Ingresses; None while there are none.
+    pub ingress: Option<Condition>,
+    /// What its probes of other nodes found.
+    pub reach: Option<Condition>,
+    /// As `status.images` of the Node; None until they were looked at.
+    pub images: Option<Value>,
+    /// By resource: how many devices plugins tell of, and how many of them are healthy.
+    pub devices: BTreeMap<String, [usize; 2]>,
+}
+
+impl State {
+    pub fn is_ready(&self) -> bool {
+        self.is_wired && !self.goes_down
+    }
+
+    fn conditions(&self) -> Vec<Condition> {
+        let pressure = self.pressure.conditions().map(|one| (one.kind, one.holds, one.reason, one.message));
+        let (reason, message) = match self {
+            State { goes_down: true, .. } => ("KubeletNotReady", "node is shutting down"),
+            State { is_wired: true, .. } => ("KubeletReady", "the agent runs and the node's network is up"),
+            _ => ("KubeletNotReady", "the agent is starting, or reaches no other node (see NetworkUnavailable)"),
+        };
+        let of_all = pressure.into_iter().chain([("Ready", self.is_ready(), reason, message)]);
+        let of_all =
+            of_all.map(|(kind, status, reason, text)| Condition { kind, status, reason, message: text.into() });
+        of_all.chain(self.ingress.clone()).chain(self.reach.clone()).collect()
+    }
 }
 
 fn read(path: &str) -> String {
@@ -107,8 +146,8 @@ impl Machine {
         &self.node
     }
 
-    /// The Node object. `ready`: false while the node is not wired up yet; `more`: what else the agent says of it.
-    pub fn object(&self, ready: bool, pressure: Pressure, more: &[Condition]) -> Value {
+    /// The Node object.
+    pub fn object(&self, state: &State) -> Value {
         let arch = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
         let mut labels = json!({
             "kubernetes.io/hostname": self.node, "kubernetes.io/os": "linux", "kubernetes.io/arch": arch,
@@ -118,29 +157,18 @@ impl Machine {
             labels[key] = json!(value);
         }
         let annotations = json!({FENCES: "true", PORTS: self.ingress_ports});
-        json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": self.node, "labels": labels, "annotations": annotations}, "spec": {}, "status": self.status(ready, pressure, more)})
+        json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": self.node, "labels": labels, "annotations": annotations}, "spec": {}, "status": self.status(state)})
     }
 
     /// The status that the agent vouches for.
-    pub fn status(&self, ready: bool, pressure: Pressure, more: &[Condition]) -> Value {
+    pub fn status(&self, state: &State) -> Value {
         let arch = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
         let now = skiff_api::meta::format_time(Timestamp::now());
-        let condition = |type_: &str, status: bool, reason: &str, message: &str| {
-            json!({"type": type_, "status": if status { "True" } else { "False" }, "reason": reason, "message": message,
+        let condition = |Condition { kind, status, reason, message }| {
+            json!({"type": kind, "status": if status { "True" } else { "False" }, "reason": reason, "message": message,
                 "lastHeartbeatTime": now, "lastTransitionTime": now})
         };
-        let mut conditions =
-            pressure.conditions().map(|one| condition(one.kind, one.holds, one.reason, one.message)).to_vec();
-        conditions.push(match ready {
-            true => condition("Ready", true, "KubeletReady", "the agent runs and the node's network is up"),
-            false => condition(
-                "Ready",
-                false,
-                "KubeletNotReady",
-                "the agent is starting, or reaches no other node (see NetworkUnavailable)",
-            ),
-        });
-        conditions.extend(more.iter().map(|more| condition(more.kind, more.status, more.reason, &more.message)));
+        let conditions: Vec<_> = state.conditions().into_iter().map(condition).collect();
         let amounts = |cpu_millis: i64, memory_bytes: i64, disk_bytes: i64| {
             let cpu = if cpu_millis % 1000 == 0 { (cpu_millis / 1000).to_string() } else { format!("{cpu_millis}m") };
             let mut all = json!({
@@ -155,7 +183,7 @@ impl Machine {
             all
         };
         let NodeCapacity { cpu_millis, memory_bytes, ephemeral_storage_bytes } = self.allocatable;
-        json!({
+        let mut status = json!({
             "capacity": amounts(self.cpu_millis, self.memory_bytes, self.disk_bytes),
             "allocatable": amounts(cpu_millis, memory_bytes, ephemeral_storage_bytes),
             "addresses": self.addresses(),
@@ -167,7 +195,15 @@ impl Machine {
                 "kubeletVersion": format!("v1.36.0+skiff-{}", env!("CARGO_PKG_VERSION")), "kubeProxyVersion": "",
             },
             "daemonEndpoints": {"kubeletEndpoint": {"Port": 0}},
-        })
+        });
+        for (resource, [all, healthy]) in &state.devices {
+            status["capacity"][resource] = all.to_string().into();
+            status["allocatable"][resource] = healthy.to_string().into();
+        }
+        if let Some(images) = &state.images {
+            status["images"] = images.clone();
+        }
+        status
     }
 }
 
@@ -208,5 +244,23 @@ pub async fn wait_for_signal() {
     tokio::select! {
         _ = term.recv() => {}
         _ = int.recv() => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_ready_from_its_wiring_until_it_goes_down() {
+        let check = |is_wired: bool, goes_down: bool, expect: (bool, &str)| {
+            let conditions = State { is_wired, goes_down, ..State::default() }.conditions();
+            let ready = conditions.iter().find(|one| one.kind == "Ready").unwrap();
+            assert!(ready.status == expect.0 && ready.message.contains(expect.1), "{ready:?}");
+        };
+        check(false, false, (false, "starting"));
+        check(true, false, (true, "is up"));
+        check(true, true, (false, "shutting down"));
+        check(false, true, (false, "shutting down"));
     }
 }

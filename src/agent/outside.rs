@@ -60,7 +60,7 @@ impl Outside {
             let now = listening.borrow_and_update().clone();
             now.refused.iter().for_each(|why| tracing::warn!("Ingresses are not served as they should be: {why}"));
             now.refused_to_gateways.iter().for_each(|why| tracing::warn!("a Gateway is not served here: {why}"));
-            link.set_condition(condition(&now));
+            link.change_state(|state| state.ingress = condition(&now));
             if listening.changed().await.is_err() {
                 return;
             }

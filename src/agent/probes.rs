@@ -83,7 +83,7 @@ pub fn start(options: &Options, link: &Link, network: &Network) -> Routed {
 }
 
 fn admit(link: &Link) {
-    link.ready();
+    link.change_state(|state| state.is_wired = true);
     if let Err(error) = std::fs::write(link.dir().join(WAS_READY), "") {
         tracing::warn!("that this node was Ready could not be kept in {}: {error}", link.dir().display());
     }
@@ -139,7 +139,7 @@ fn tell(link: &Link, condition: Condition) {
         tracing::warn!("{}", condition.message);
         link.warn(condition.reason, condition.message.clone());
     }
-    link.set_reach(condition);
+    link.change_state(|state| state.reach = Some(condition));
 }
 
 /// Whose turn it is. Each node has an order of its own, so that none is tried by all at once and none can choose its place.

@@ -81,7 +81,7 @@ async fn answer(mut asker: UnixStream, pods: &Pods, link: &Link) -> anyhow::Resu
     BufReader::new(&mut asker).read_line(&mut line).await?;
     let (ordinary, critical) = line.trim().split_once(' ').context("two periods")?;
     let periods = [ordinary.parse()?, critical.parse()?].map(Duration::from_secs);
-    link.goes_down();
+    link.change_state(|state| state.goes_down = true);
     let left = pods.shut_down(periods).await;
     let mut tables = link.tables();
     let heard = tables.wait_for(|tables| {

@@ -3,23 +3,26 @@
 //! The state stream is with one server at a time, the next one when that ends. Heartbeats go to every server on a connection of their own, and every
 //! server may ask for streams. Reports are levels: the newest status of each pod is kept, and told again to a new server.
 
+mod credentials;
 mod heartbeat;
 mod outbox;
+mod status;
 
-use super::enrol::{self, Enrolled, remember_servers};
-use super::machine::{Condition, Machine};
+use super::enrol::{Enrolled, remember_servers};
+use super::machine::{Machine, State};
 use super::reached;
-use super::removed::{Refusals, Removed, Step};
+use super::removed::{Refusals, Removed};
 use super::tables::Tables;
 use super::wire;
 use anyhow::Context as _;
 use outbox::Outbox;
 use skiff_identity::{Own, Token, Trust};
 use skiff_manager::supervise;
-use skiff_pods::{Lease, Pressure, Report, is_needed};
+use skiff_pods::{Lease, Report, is_needed};
 use skiff_proto::fleet as pb;
 use skiff_proto::fleet::from_agent::Message as Up;
 use skiff_proto::news::{Hearing, News};
+use status::{Corrections, is_mistaken};
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -30,12 +33,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 const RETRY: Duration = Duration::from_millis(100);
-/// A renewal that failed is tried again after this; and it is looked at least so often whether one is due, whatever happens to the clock.
-const RENEW_AGAIN: Duration = Duration::from_secs(1);
-const RENEW_LOOK: Duration = Duration::from_secs(3600);
-/// Where the control plane says another thing of this node than the node itself, it is told again, but not more often than this: a server that does not hear the node
-/// would say its own again, and so on.
-const CORRECT_EVERY: Duration = Duration::from_millis(500);
 /// The node's own conditions are told anew this often.
 const STATUS_EVERY: Duration = Duration::from_secs(60);
 /// A stream on which nothing can be sent for this long is given up.
@@ -51,26 +48,13 @@ struct Inner {
     redial: watch::Sender<u64>,
     servers: watch::Sender<Vec<String>>,
     machine: Machine,
-    ready: AtomicBool,
-    /// Said of the node with its status.
-    condition: Mutex<Option<Condition>>,
-    /// What its probes of other nodes found.
-    reach: Mutex<Option<Condition>>,
-    /// What the node is short of.
-    pressure: Mutex<Pressure>,
-    /// As `status.images` of the Node; None until they were looked at.
-    images: Mutex<Option<serde_json::Value>>,
-    /// By resource: how many devices plugins tell of, and how many of them are healthy.
-    devices: Mutex<BTreeMap<String, [usize; 2]>>,
-    goes_down: AtomicBool,
+    state: Mutex<State>,
     corrections: Mutex<Corrections>,
     welcome: watch::Sender<Option<pb::Welcome>>,
     tables: watch::Sender<Arc<Tables>>,
     outbox: Mutex<Outbox>,
     wake: Notify,
     applied: AtomicU64,
-    /// Held from making the node's status to queueing it: an older one must not come last.
-    telling: Mutex<()>,
     beat_now: watch::Sender<u64>,
     /// What this node and its pods use: told with the next heartbeat.
     usage: watch::Sender<Option<pb::Usage>>,
@@ -117,20 +101,13 @@ impl Link {
             redial: watch::Sender::new(0),
             servers: watch::Sender::new(enrolled.servers),
             machine,
-            ready: AtomicBool::new(false),
-            condition: Mutex::default(),
-            reach: Mutex::default(),
-            pressure: Mutex::default(),
-            images: Mutex::default(),
-            devices: Mutex::default(),
-            goes_down: AtomicBool::new(false),
+            state: Mutex::default(),
             corrections: Mutex::default(),
             welcome: watch::Sender::new(None),
             tables: watch::Sender::new(Arc::new(tables)),
             outbox: Mutex::default(),
             wake: Notify::new(),
             applied: AtomicU64::new(0),
-            telling: Mutex::default(),
             beat_now: watch::Sender::new(0),
             usage: watch::Sender::new(None),
             holds: AtomicBool::new(false),
@@ -202,12 +179,6 @@ impl Link {
         &self.inner.dir
     }
 
-    /// The node is wired up.
-    pub fn ready(&self) {
-        self.inner.ready.store(!self.inner.goes_down.load(Ordering::Acquire), Ordering::Release);
-        self.tell_node_status();
-    }
-
     /// The node's rules and names reflect everything up to `revision`; the servers hear it at once.
     pub fn set_applied(&self, revision: u64) {
         if self.inner.applied.swap(revision, Ordering::AcqRel) != revision {
@@ -255,84 +226,16 @@ impl Link {
         self.inner.wake.notify_one();
     }
 
-    /// What is said of the node beside the conditions that every node has; None takes it back.
-    pub fn set_condition(&self, condition: Option<Condition>) {
-        let before = std::mem::replace(&mut *lock(&self.inner.condition), condition.clone());
-        if before != condition {
-            self.tell_node_status();
-        }
-    }
-
-    /// Says what the probes of other nodes found.
-    pub fn set_reach(&self, condition: Condition) {
-        *lock(&self.inner.reach) = Some(condition);
-        self.tell_node_status();
-    }
-
-    fn conditions(&self) -> Vec<Condition> {
-        [&self.inner.condition, &self.inner.reach].into_iter().filter_map(|one| lock(one).clone()).collect()
-    }
-
     /// Tells an event about the node.
     pub fn warn(&self, reason: &str, message: String) {
         let (uid, reason) = (self.inner.machine.name().into(), reason.into());
         self.tell(Up::Event(pb::Event { uid, r#type: "Warning".into(), reason, message, ..Default::default() }));
     }
 
-    /// Says which images the node has, if that is news.
-    pub fn has_images(&self, images: serde_json::Value) {
-        let before = lock(&self.inner.images).replace(images.clone());
-        if before != Some(images) {
-            self.tell_node_status();
-        }
-    }
-
-    /// Says which devices the node has, if that is news.
-    pub fn has_devices(&self, devices: BTreeMap<String, [usize; 2]>) {
-        let before = std::mem::replace(&mut *lock(&self.inner.devices), devices.clone());
-        if before != devices {
-            self.tell_node_status();
-        }
-    }
-
-    /// The node is not ready any more, because its machine goes down.
-    pub fn goes_down(&self) {
-        self.inner.goes_down.store(true, Ordering::Release);
-        self.inner.ready.store(false, Ordering::Release);
-        self.tell_node_status();
-    }
-
-    /// Adds what has become known since the machine was looked at.
-    fn complete(&self, status: &mut serde_json::Value) {
-        for (resource, [all, healthy]) in lock(&self.inner.devices).iter() {
-            status["capacity"][resource] = all.to_string().into();
-            status["allocatable"][resource] = healthy.to_string().into();
-        }
-        let ready = status["conditions"].as_array_mut().into_iter().flatten().find(|one| one["type"] == "Ready");
-        if let Some(ready) = ready.filter(|_| self.inner.goes_down.load(Ordering::Acquire)) {
-            ready["message"] = "node is shutting down".into();
-        }
-        if let Some(images) = lock(&self.inner.images).clone() {
-            status["images"] = images;
-        }
-    }
-
-    fn tell_node_status(&self) {
-        let _one = lock(&self.inner.telling);
-        let ready = self.inner.ready.load(Ordering::Acquire);
-        let (pressure, more) = (*lock(&self.inner.pressure), self.conditions());
-        let mut status = self.inner.machine.status(ready, pressure, &more);
-        self.complete(&mut status);
-        self.tell(Up::NodeStatus(pb::NodeStatus { status_json: status.to_string().into() }));
-    }
-
     /// Takes a report of the pods.
     pub fn report(&self, report: Report) {
         match report {
-            Report::Pressure(pressure) => {
-                *lock(&self.inner.pressure) = pressure;
-                self.tell_node_status();
-            }
+            Report::Pressure(pressure) => self.change_state(|state| state.pressure = pressure),
             Report::PodStatus { namespace, name, uid, status } => {
                 let status_json = serde_json::to_vec(&*status).unwrap_or_default().into();
                 lock(&self.inner.outbox).set_status(pb::PodStatus { namespace, name, uid, status_json });
@@ -395,68 +298,11 @@ impl Link {
         }
     }
 
-    /// Whether this node's certificate is of another authority than the one that issues now.
-    fn is_of_another_authority(&self) -> bool {
-        let wanted = self.inner.issuer.borrow();
-        !wanted.is_empty() && skiff_identity::issuer_hash(&self.inner.own.pair().certificate).as_ref() != Some(&*wanted)
-    }
-
-    /// Has this node's certificate made anew at half of its life, and when another authority issues, by whichever server answers. One that has ended already does not
-    /// matter: the key counts.
-    async fn renew(self) {
-        let mut issuer = self.inner.issuer.subscribe();
-        loop {
-            let another = self.is_of_another_authority();
-            let due_in = if another { RENEW_AGAIN } else { self.inner.own.pair().renewal_in() };
-            tokio::select! {
-                () = tokio::time::sleep(due_in.clamp(RENEW_AGAIN, RENEW_LOOK)) => {}
-                _ = issuer.changed() => {}
-            }
-            let another = self.is_of_another_authority();
-            if !another && !self.inner.own.pair().renewal_due() {
-                continue;
-            }
-            for addr in self.servers() {
-                let (dir, node) = (&self.inner.dir, self.inner.machine.name());
-                let renewed = enrol::renew(dir, node, &addr, &self.inner.trust).await;
-                match renewed.and_then(|pair| Ok(self.inner.own.replace(pair)?)) {
-                    Ok(()) => {
-                        tracing::info!("this node's certificate was renewed");
-                        if another {
-                            self.inner.redial.send_modify(|n| *n += 1);
-                        }
-                        break;
-                    }
-                    Err(e) => tracing::warn!("this node's certificate could not be renewed, trying again: {e:#}"),
-                }
-            }
-        }
-    }
-
-    /// A server does not know this node.
-    async fn was_refused(&self, addr: &str, why: &anyhow::Error) {
-        let step = lock(&self.inner.refusals).refused(Instant::now());
-        match step {
-            Step::Nothing => {}
-            Step::Tell => tracing::error!("{why:#}"),
-            Step::Join(token) => {
-                match enrol::join_again(&self.inner.dir, self.inner.machine.name(), addr, &token).await {
-                    Ok(()) => {
-                        tracing::info!("this node was removed from the cluster, and has joined again with its token")
-                    }
-                    Err(e) => tracing::error!("{why:#}; joining again with the token: {e:#}"),
-                }
-            }
-        }
-    }
-
     async fn session(&self, addr: &str) -> anyhow::Result<()> {
         let inner = &self.inner;
         let mut redial = inner.redial.subscribe();
         let (send, outgoing) = mpsc::channel(64);
-        let (pressure, more) = (*lock(&inner.pressure), self.conditions());
-        let mut object = inner.machine.object(inner.ready.load(Ordering::Acquire), pressure, &more);
-        self.complete(&mut object["status"]);
+        let object = inner.machine.object(&lock(&inner.state));
         let node = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         let all_behind = inner.behind.load(Ordering::Relaxed) >= 2 * self.servers().len();
         let revision = if all_behind { 0 } else { inner.tables.borrow().desired.revision };
@@ -534,29 +380,11 @@ impl Link {
         self.inner.usage.send_replace(Some(usage));
     }
 
-    /// Whom this node is to trust, and who issues.
-    fn hear_authority(&self, welcome: &pb::Welcome) {
-        let inner = &self.inner;
-        if !welcome.ca.is_empty() && welcome.ca != inner.trust.pem() {
-            match enrol::trust(&inner.dir, &inner.trust, &welcome.ca) {
-                Ok(()) => tracing::info!(
-                    "the cluster's authority is being exchanged: this node trusts what the servers trust"
-                ),
-                Err(e) => tracing::error!("this node cannot take up whom the servers trust: {e:#}"),
-            }
-        }
-        inner.issuer.send_if_modified(|issuer| {
-            let changed = *issuer != welcome.issuer;
-            issuer.clone_from(&welcome.issuer);
-            changed
-        });
-    }
-
     fn hear_news(&self, news: &News) {
         let mut tables = Tables::clone(&self.inner.tables.borrow());
         tables.apply(&news.objects, news.revision, news.whole);
         lock(&self.inner.outbox).heard(&tables.desired, &news.objects);
-        let ready = self.inner.ready.load(Ordering::Acquire);
+        let ready = lock(&self.inner.state).is_ready();
         let is_mistaken = is_mistaken(&tables, self.inner.machine.name(), ready, &news.objects);
         let holds = tables.desired.pods.values().any(|pod| is_needed(pod, &tables.desired));
         if self.inner.holds.swap(holds, Ordering::AcqRel) != holds {
@@ -584,7 +412,7 @@ impl Link {
                 () = tokio::time::sleep(wait) => {
                     lock(&self.inner.corrections).made(Instant::now());
                     lock(&self.inner.outbox).speak_again();
-                    self.tell_node_status();
+                    self.tell_status(&lock(&self.inner.state));
                 }
             }
         }
@@ -631,79 +459,5 @@ impl Link {
             }
             tokio::time::sleep(RETRY).await;
         }
-    }
-}
-
-/// When this node tells again what it has told already.
-#[derive(Default)]
-struct Corrections {
-    last: Option<Instant>,
-    next: Option<Instant>,
-}
-
-impl Corrections {
-    /// Something is to be said again: at once, or a while after the last time.
-    fn ask(&mut self, now: Instant) {
-        self.next.get_or_insert(self.last.map_or(now, |last| now.max(last + CORRECT_EVERY)));
-    }
-
-    fn made(&mut self, now: Instant) {
-        *self = Corrections { last: Some(now), next: None };
-    }
-}
-
-/// Whether the news say of this node another thing than it says itself, which then says it again: the control plane spoke for it while it was silent, or an older
-/// word of its own, on its way through a server that was slow, came after a newer one.
-fn is_mistaken(tables: &Tables, own: &str, ready: bool, news: &[pb::Object]) -> bool {
-    let is_news = news.iter().any(|object| object.resource == "nodes" && object.name == own);
-    let node = tables.nodes.get(&(String::new(), own.to_owned())).filter(|_| is_news);
-    let conditions = node.and_then(|node| node.status.as_ref()?.conditions.as_ref()).into_iter().flatten();
-    let is = if ready { "True" } else { "False" };
-    conditions.into_iter().any(|condition| condition.type_ == "Ready" && condition.status != is)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn nothing_is_said_again_and_again() {
-        let (mut corrections, begun) = (Corrections::default(), Instant::now());
-        let at = |ms: u64| begun + Duration::from_millis(ms);
-        corrections.ask(at(0));
-        assert_eq!(corrections.next, Some(at(0)), "the first at once");
-        corrections.made(at(5));
-        assert_eq!(corrections.next, None);
-        corrections.ask(at(10));
-        corrections.ask(at(400));
-        assert_eq!(corrections.next, Some(at(505)));
-        corrections.made(at(505));
-        corrections.ask(at(9000));
-        assert_eq!(corrections.next, Some(at(9000)));
-    }
-
-    #[test]
-    fn a_node_speaks_again_where_another_thing_is_said_of_it() {
-        let check = |ready: bool, told: &str, name: &str, expect: bool| {
-            let node =
-                json!({"metadata": {"name": name}, "status": {"conditions": [{"type": "Ready", "status": told}]}});
-            let news = [pb::Object {
-                resource: "nodes".into(),
-                name: name.into(),
-                json: node.to_string().into(),
-                ..Default::default()
-            }];
-            let mut tables = Tables::default();
-            tables.apply(&news, 1, true);
-            assert_eq!(is_mistaken(&tables, "n", ready, &news), expect, "{ready} and {told} of {name}");
-            assert!(!is_mistaken(&tables, "n", ready, &[]), "no news");
-        };
-        check(true, "True", "n", false);
-        check(true, "Unknown", "n", true);
-        check(true, "False", "n", true);
-        check(false, "False", "n", false);
-        check(false, "True", "n", true);
-        check(true, "False", "other", false);
     }
 }
