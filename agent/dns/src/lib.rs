@@ -11,6 +11,7 @@
 
 pub mod answer;
 mod cache;
+mod datagrams;
 mod repeated;
 mod resolver;
 mod server;

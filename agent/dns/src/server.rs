@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use crate::answer::{self, Reply};
 use crate::cache::Question;
+use crate::datagrams::{self, Inbox};
 use crate::repeated::Repeated;
 use crate::resolver::{Resolver, Upstream};
 use crate::shares::Shares;
@@ -108,38 +109,42 @@ async fn bind(address: SocketAddr) -> Result<(UdpSocket, TcpListener)> {
 }
 
 async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) {
-    let (mut buffer, mut repeated) = (vec![0; 4096], Repeated::default());
+    let (mut inbox, mut repeated, mut answers) = (Inbox::default(), Repeated::default(), Vec::new());
     loop {
-        let (length, from) = match socket.recv_from(&mut buffer).await {
-            Ok(got) => got,
+        let questions = match inbox.receive(&socket).await {
+            Ok(questions) => questions,
             // An ICMP error of an earlier answer; the socket goes on.
             Err(error) => {
                 tracing::debug!(%error, "a DNS client went away");
                 continue;
             }
         };
-        let (question, zone) = (&buffer[..length], shared.zone());
-        if let Some(bytes) = repeated.answer(&zone, question) {
-            let _ = socket.send_to(bytes, from).await;
-            continue;
-        }
-        match shared.decide(&zone, question) {
-            Reply::Ignore => {}
-            Reply::Answer(message) => {
-                if let Some(bytes) = answer::datagram(&message, question) {
-                    repeated.keep(question, &message, &bytes);
-                    let _ = socket.send_to(&bytes, from).await;
+        let zone = shared.zone();
+        for (question, from) in questions {
+            if let Some(bytes) = repeated.answer(&zone, question) {
+                answers.push((bytes.to_vec(), from));
+                continue;
+            }
+            match shared.decide(&zone, question) {
+                Reply::Ignore => {}
+                Reply::Answer(message) => {
+                    if let Some(bytes) = answer::datagram(&message, question) {
+                        repeated.keep(question, &message, &bytes);
+                        answers.push((bytes, from));
+                    }
+                }
+                reply => {
+                    let (socket, shared, question) = (socket.clone(), shared.clone(), question.to_vec());
+                    tokio::spawn(async move {
+                        if let Some(bytes) = shared.finish(reply, &question, from.ip(), false).await {
+                            let _ = socket.send_to(&bytes, from).await;
+                        }
+                    });
                 }
             }
-            reply => {
-                let (socket, shared, question) = (socket.clone(), shared.clone(), question.to_vec());
-                tokio::spawn(async move {
-                    if let Some(bytes) = shared.finish(reply, &question, from.ip(), false).await {
-                        let _ = socket.send_to(&bytes, from).await;
-                    }
-                });
-            }
         }
+        datagrams::send(&socket, &answers).await;
+        answers.clear();
     }
 }
 
