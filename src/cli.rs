@@ -1,7 +1,7 @@
 //! The commands and how each is run.
 
 use crate::commands::{bench, build, container, demo, kube, run, store, up};
-use crate::process::{block_on, go_along, go_first, log_to_stderr};
+use crate::process::{block_on, block_on_this_thread, go_along, go_first, log_to_stderr};
 use crate::workload::{load, web};
 use anyhow::Context as _;
 use clap::{Parser, Subcommand};
@@ -80,8 +80,8 @@ pub fn run() -> anyhow::Result<ExitCode> {
         Command::Down(args) => return block_on(1, up::down(args)),
         Command::Status(args) => return block_on(1, up::status(args)),
         Command::DemoImage => block_on(1, crate::workload::image::hand_in(&crate::client::Api::from_environment()?))?,
-        Command::Web(args) => block_on(1, web::run(args))?,
-        Command::Load(args) => block_on(1, load::run(args))?,
+        Command::Web(args) => block_on_this_thread(web::run(args))?,
+        Command::Load(args) => block_on_this_thread(load::run(args))?,
         Command::Kube(verb) => return block_on(1, kube::run(verb)),
     }
     Ok(ExitCode::SUCCESS)

@@ -23,6 +23,14 @@ pub fn block_on<T>(threads: usize, work: impl Future<Output = anyhow::Result<T>>
     result
 }
 
+/// The same on the calling thread alone, for a command that hands out many small tasks: to wake another thread costs more than one of them.
+pub fn block_on_this_thread<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(16).enable_all().build()?;
+    let result = runtime.block_on(work);
+    runtime.shutdown_background();
+    result
+}
+
 /// Messages of a process that serves go to stderr; `SKIFF_LOG` chooses which.
 pub fn log_to_stderr() {
     // To boringtun a peer that falls idle is an error.

@@ -1,7 +1,7 @@
 //! The ways between nodes in one cluster's life: it encrypts, gets a further range, takes in a node behind a firewall, and goes over to VXLAN and CNI plugins.
 
-use crate::busybox;
 use crate::local::{Local, text, text_of, wait_until};
+use crate::{busybox, idle};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -45,7 +45,8 @@ pub fn all() -> anyhow::Result<()> {
     newcomer(&site).context("a new node")?;
     cut_off(&site).context("a node that is cut off")?;
     plugins(&site).context("CNI plugins")?;
-    one_plugin(&site).context("one plugin, and no overlay")
+    one_plugin(&site).context("one plugin, and no overlay")?;
+    idle::settles(&local, &idle::fresh(&local)?).context("after all that")
 }
 
 fn keys(site: &Site<'_>) -> anyhow::Result<()> {

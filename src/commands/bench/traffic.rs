@@ -12,12 +12,14 @@ use serde_json::json;
 use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(90);
+/// Servers go before pods on one machine: asked as often as the demo asks, they leave these too little of two cores.
+const PAUSE: Duration = Duration::from_millis(150);
 /// No client runs on it.
 const DRAINED: &str = "a3";
 
 pub async fn measure(requests: usize, table: &mut Table) -> anyhow::Result<()> {
     let cluster = cluster("traffic", 3, 3).await?;
-    let world = World::new(&cluster);
+    let world = World { pause: PAUSE, ..World::new(&cluster) };
     image::hand_in(&cluster.api).await?;
     world.apply(include_str!("../../../manifests/demo/web.yaml")).await?;
     settled(&world, 3).await?;

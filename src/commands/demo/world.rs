@@ -13,6 +13,8 @@ const NAMESPACE: &str = "/api/v1/namespaces/default";
 pub struct World<'a> {
     pub cluster: &'a Cluster,
     pub api: &'a Api,
+    /// Between two looks of [`World::until`]. Each costs the servers a handshake of TLS.
+    pub pause: Duration,
 }
 
 /// Milliseconds since 1970, on the clock that the pods share.
@@ -22,7 +24,7 @@ pub fn now_ms() -> u64 {
 
 impl<'a> World<'a> {
     pub fn new(cluster: &'a Cluster) -> Self {
-        World { cluster, api: &cluster.api }
+        World { cluster, api: &cluster.api, pause: Duration::from_millis(10) }
     }
 
     /// Applies YAML documents, as `skiff apply` does.
@@ -136,7 +138,7 @@ impl<'a> World<'a> {
                 };
                 bail!("after {} s still not: {what}{why}", most.as_secs());
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            tokio::time::sleep(self.pause).await;
         }
     }
 }
