@@ -50,7 +50,7 @@ impl Index for Table {
 }
 
 /// Tells a request that waits that it has a seat.
-type Told = oneshot::Sender<Seat>;
+type Waiter = oneshot::Sender<Seat>;
 
 /// The seats of this server.
 #[derive(Debug)]
@@ -64,13 +64,13 @@ struct Hall {
 
 #[derive(Debug, Default)]
 struct Arranged {
-    seats: Seats<Told>,
+    seats: Seats<Waiter>,
     /// What they are arranged by.
     by: Arc<Order>,
 }
 
 impl Arranged {
-    fn tell(&mut self, begun: Begun<Told>) {
+    fn tell(&mut self, begun: Begun<Waiter>) {
         let mut begun = begun;
         while let Some((who, seat)) = begun.pop() {
             // Nobody is there any more: the next one.
