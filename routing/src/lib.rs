@@ -3,13 +3,23 @@
 //! Whatever could be refused has been by the time that it stands here: who may attach where, and who may name whose Service or Secret, the servers decide.
 //! A host is written as it is, as `*.` before the rest of one, or empty, which is any.
 
+mod pattern;
 mod report;
 mod rule;
+mod socket;
+mod tls;
 
+pub use pattern::Pattern;
 pub use report::Report;
-pub use rule::{Action, Edits, Filters, Match, NewPath, Pair, Port, Redirect, Rewrite, Rule, Share, Target, Terms};
+pub use rule::{
+    Action, Cors, Edits, Filters, Match, Mirror, NewPath, Pair, Port, Redirect, Rewrite, Rule, Share, Subject, Target,
+    Terms,
+};
+pub use socket::Socket;
+pub use tls::{AltName, Authorities, BackendTls};
 
 use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
 
 /// The name under which agents are told of [`Part`]s.
 pub const RESOURCE: &str = "routing";
@@ -21,15 +31,24 @@ pub enum Part {
     Route(Route),
     /// What an authority is about to ask for: key authorizations (RFC 8555, section 8.1).
     Challenges(Vec<String>),
+    /// The certificates of an authority, under the name `NAMESPACE/NAME` of their ConfigMap.
+    Authority {
+        name: String,
+        pem: String,
+    },
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Protocol {
+    #[default]
     Http,
     Https,
     /// Passed on as it is, by the name that the client asks for.
     Tls,
+    /// TLS ends at the node, and what is inside is passed on as it is.
+    TlsTerminated,
     Tcp,
+    Udp,
 }
 
 /// How connections begin. A port has one of these.
@@ -38,20 +57,33 @@ pub enum Transport {
     Plain,
     Tls,
     Opaque,
+    Datagram,
+}
+
+impl Transport {
+    pub fn socket(self, port: u16) -> Socket {
+        Socket { port, is_udp: self == Transport::Datagram }
+    }
 }
 
 impl Protocol {
     pub fn transport(self) -> Transport {
         match self {
             Protocol::Http => Transport::Plain,
-            Protocol::Https | Protocol::Tls => Transport::Tls,
+            Protocol::Https | Protocol::Tls | Protocol::TlsTerminated => Transport::Tls,
             Protocol::Tcp => Transport::Opaque,
+            Protocol::Udp => Transport::Datagram,
         }
+    }
+
+    /// Whether the node shows a certificate.
+    pub fn ends_tls(self) -> bool {
+        matches!(self, Protocol::Https | Protocol::TlsTerminated)
     }
 }
 
-/// No two have the same port and host.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+/// No two have the same socket and host.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Listener {
     pub port: u16,
     pub host: String,
@@ -60,6 +92,19 @@ pub struct Listener {
     pub since: i64,
     /// Where its certificates are: `NAMESPACE/NAME`.
     pub secrets: Vec<String>,
+    /// Clients must show a certificate of one of these authorities. Where the list is empty, nobody can.
+    pub clients: Option<Vec<String>>,
+    /// Where the certificate is that is shown to pods.
+    pub client_secret: Option<String>,
+    /// It is served at these only; at all where there are none.
+    #[serde(default)]
+    pub addresses: Vec<IpAddr>,
+}
+
+impl Listener {
+    pub fn socket(&self) -> Socket {
+        self.protocol.transport().socket(self.port)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -71,9 +116,11 @@ pub struct Route {
 }
 
 /// A listener, and those of its hosts that a route is for.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Attachment {
     pub port: u16,
+    #[serde(default)]
+    pub is_udp: bool,
     pub listener_host: String,
     pub hosts: Vec<String>,
 }

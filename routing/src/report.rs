@@ -1,5 +1,7 @@
 //! What a node says of Gateways in the message of its condition `IngressReady`: people read it, and so does the controller that writes their status.
 
+use crate::socket::Socket;
+
 const PORTS: &str = "Gateways are served on ";
 const UNUSABLE: &str = "no usable certificate is in ";
 /// So many Secrets are named: a Node must not grow with what tenants do wrong.
@@ -7,7 +9,7 @@ const UNUSABLE_MAX: usize = 32;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
-    pub ports: Vec<u16>,
+    pub ports: Vec<Socket>,
     /// Secrets, `NAMESPACE/NAME`.
     pub unusable: Vec<String>,
 }
@@ -15,7 +17,7 @@ pub struct Report {
 impl Report {
     /// For a message whose clauses have `; ` between them.
     pub fn clauses(&self) -> impl Iterator<Item = String> {
-        let ports: Vec<_> = self.ports.iter().map(u16::to_string).collect();
+        let ports: Vec<_> = self.ports.iter().map(Socket::to_string).collect();
         let lists = [(PORTS, ports), (UNUSABLE, self.unusable.iter().take(UNUSABLE_MAX).cloned().collect())];
         lists
             .into_iter()

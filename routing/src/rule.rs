@@ -1,5 +1,7 @@
 //! Which requests are meant, and what is done with them. Filters have the fields that the Gateway API gives them, and refuse any other.
 
+use crate::pattern::Pattern;
+use crate::tls::BackendTls;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
@@ -22,6 +24,20 @@ pub struct Match {
     pub method: Option<String>,
     pub headers: Vec<Pair>,
     pub query: Vec<Pair>,
+    #[serde(default)]
+    pub patterns: Vec<(Subject, Pattern)>,
+}
+
+/// The part of a request that a pattern is for.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum Subject {
+    /// As it is written, without the query.
+    Path,
+    /// The two elements of the path of a call of gRPC.
+    Service,
+    Method,
+    Header(String),
+    Query(String),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -40,12 +56,22 @@ pub struct Action {
     pub terms: Terms,
 }
 
+impl Action {
+    /// Everywhere that a request or its copy may go.
+    pub fn backends(&self) -> impl Iterator<Item = (&Target, Option<&BackendTls>)> {
+        let shares = self.shares.iter().filter_map(|share| Some((share.target.as_ref()?, share.tls.as_ref())));
+        let filters = self.shares.iter().map(|share| &share.filters).chain([&self.filters]);
+        shares.chain(filters.flat_map(|filters| &filters.mirrors).map(|mirror| (&mirror.target, mirror.tls.as_ref())))
+    }
+}
+
 /// A part of the requests.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Share {
     pub weight: u32,
     /// None: it is not there or not permitted, and this part fails.
     pub target: Option<Target>,
+    pub tls: Option<BackendTls>,
     /// After those of the action.
     pub filters: Filters,
 }
@@ -56,6 +82,49 @@ pub struct Filters {
     pub response: Option<Edits>,
     pub redirect: Option<Redirect>,
     pub rewrite: Option<Rewrite>,
+    pub cors: Option<Cors>,
+    #[serde(default)]
+    pub mirrors: Vec<Mirror>,
+}
+
+/// Gets a copy of so many of so many requests.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Mirror {
+    pub target: Target,
+    pub tls: Option<BackendTls>,
+    pub numerator: u32,
+    pub denominator: u32,
+}
+
+/// Which pages of other origins browsers let read the answers.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct Cors {
+    pub allow_origins: Vec<String>,
+    pub allow_credentials: bool,
+    pub allow_methods: Vec<String>,
+    pub allow_headers: Vec<String>,
+    pub expose_headers: Vec<String>,
+    pub max_age: Option<u32>,
+}
+
+impl Cors {
+    /// Where no `max_age` is said.
+    pub const MAX_AGE_SECONDS: u32 = 5;
+
+    /// The scheme, the host in lower case and the port of an origin, whose host may be `*` or begin with `*.`. None for anything else.
+    pub fn origin(text: &str) -> Option<(&str, String, u16)> {
+        let (scheme, rest) = text.split_once("://")?;
+        let (_, usual) = [("http", 80), ("https", 443)].into_iter().find(|(known, _)| *known == scheme)?;
+        let (host, port) = match rest.rsplit_once(':') {
+            Some((host, port)) => (host, port.parse().ok()?),
+            None => (rest, usual),
+        };
+        let named = host.strip_prefix("*.").unwrap_or(host);
+        let is_name =
+            !named.is_empty() && named.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+        (is_name || host == "*").then(|| (scheme, host.to_ascii_lowercase(), port))
+    }
 }
 
 /// Of headers.
@@ -130,6 +199,8 @@ impl Default for Terms {
 pub enum Port {
     Number(u16),
     Name(String),
+    /// By its number; the others are of TCP.
+    Udp(u16),
 }
 
 /// A port of a Service to which requests go.
@@ -145,6 +216,7 @@ impl fmt::Display for Target {
         let Target { namespace, service, port } = self;
         match port {
             Port::Number(number) => write!(f, "{namespace}/{service}:{number}"),
+            Port::Udp(number) => write!(f, "{namespace}/{service}:{number}/UDP"),
             Port::Name(name) => write!(f, "{namespace}/{service}:{name}"),
         }
     }

@@ -56,15 +56,10 @@ fn backend(target: &Target, service: &Key, now: &Tables) -> Option<Backend> {
 }
 
 fn port<'s>(service: &'s Service, wanted: &Port) -> Option<&'s ServicePort> {
-    let mut ports = service
-        .spec
-        .as_ref()?
-        .ports
-        .iter()
-        .flatten()
-        .filter(|port| port.protocol.as_deref().is_none_or(|is| is == "TCP"));
-    ports.find(|port| match wanted {
-        Port::Number(number) => port.port == i32::from(*number),
+    let protocol = if matches!(wanted, Port::Udp(_)) { "UDP" } else { "TCP" };
+    let ports = service.spec.as_ref()?.ports.iter().flatten();
+    ports.filter(|port| port.protocol.as_deref().unwrap_or("TCP") == protocol).find(|port| match wanted {
+        Port::Number(number) | Port::Udp(number) => port.port == i32::from(*number),
         Port::Name(name) => port.name.as_ref() == Some(name),
     })
 }

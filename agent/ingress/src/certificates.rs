@@ -13,6 +13,7 @@ use rustls::sign::CertifiedKey;
 
 use crate::routes::Routes;
 use crate::site::Site;
+use crate::trust::Trust;
 
 /// A certificate with those that lead to its authority, and its key; PEM, as a Secret of the type `kubernetes.io/tls` has them.
 #[derive(Clone, PartialEq, Eq)]
@@ -27,6 +28,7 @@ pub struct Certificates {
     secrets: BTreeMap<String, Arc<Certificate>>,
     /// Why Secrets (`NAMESPACE/NAME`) are of no use.
     pub refused: BTreeMap<String, String>,
+    pub(crate) trust: Trust,
 }
 
 struct Certificate {
@@ -81,6 +83,7 @@ impl Certificates {
                 Err(why) => drop(all.refused.insert(place.clone(), why)),
             }
         }
+        all.trust = self.trust.next(routes, |place| Some(all.secrets.get(place)?.ready.clone()));
         all
     }
 
@@ -131,7 +134,8 @@ mod tests {
         let thief = json!([{"hosts": ["plain.other", "f.other", "g.other"], "secretName": "own"}]);
         let thief = ingress("e", &["plain.other", "f.other"], thief);
         let secrets = vec!["d/own".into(), "d/wild".into()];
-        let several = Listener { port: 443, host: "wild".into(), protocol: Protocol::Https, since: 0, secrets };
+        let several =
+            Listener { port: 443, host: "wild".into(), protocol: Protocol::Https, secrets, ..Listener::default() };
         let routes = Routes::new([&own_one, &thief], &[Part::Listeners(vec![several])]);
         let all = Certificates::default().next(&routes, secret);
         let of = |pair: &Pair| read(pair).unwrap().cert;

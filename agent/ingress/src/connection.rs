@@ -12,7 +12,6 @@ use std::time::Duration;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use rustls::ServerConfig;
 use skiff_routing::{Protocol, Transport};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
@@ -20,10 +19,10 @@ use tokio_rustls::StartHandshake;
 
 use crate::gate::Guest;
 use crate::headers::Origin;
-use crate::pool::{Busy, TRIES, dial};
+use crate::pool::{Busy, Pod, TRIES};
 use crate::proxy::Proxy;
 use crate::routes::Entry;
-use crate::table::Backend;
+use crate::trust::{Shown, Verifier};
 use crate::visits::Visits;
 use crate::{filters, tls};
 
@@ -40,55 +39,90 @@ const HTTP2: &[u8] = b"PRI";
 pub struct Reception {
     pub proxy: Arc<Proxy>,
     pub entry: Entry,
-    pub tls: Arc<ServerConfig>,
+    pub tls: tls::Configs,
     pub head_timeout: Duration,
 }
 
 impl Reception {
     /// Serves one client until it goes.
-    pub async fn converse(&self, mut guest: Guest, client: IpAddr) -> io::Result<()> {
+    pub async fn converse(&self, guest: Guest, client: IpAddr) -> io::Result<()> {
         let _ = guest.stream.set_nodelay(true);
+        let origin = Origin::new(client, guest.stream.local_addr()?.ip(), self.entry);
         match self.entry.transport {
-            Transport::Opaque => self.join(guest, client, "", &[]).await,
+            Transport::Opaque | Transport::Datagram => self.join(guest, &origin, None).await,
             Transport::Plain => {
                 let mut first = [0; HTTP2.len()];
                 let length = timeout(self.head_timeout, guest.stream.peek(&mut first)).await??;
-                self.speak(guest, Origin::new(client, self.entry, None), first[..length] == *HTTP2).await
+                self.speak(guest, origin, first[..length] == *HTTP2).await
             }
-            Transport::Tls => {
-                let (hello, heard) = timeout(HANDSHAKE_TIMEOUT, tls::hello(&mut guest.stream)).await??;
-                let name = tls::name(&hello.client_hello());
-                let protocol = self.proxy.table.borrow().routes.site(self.entry, &name).and_then(|site| site.protocol);
-                if protocol == Some(Protocol::Tls) {
-                    return self.join(guest, client, &name, &heard).await;
-                }
-                drop(heard);
-                let handshake = StartHandshake::from_parts(hello, guest).into_stream(self.tls.clone());
-                let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
-                let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-                self.speak(stream, Origin::new(client, self.entry, Some(name)), is_http2).await
-            }
+            Transport::Tls => self.converse_in_tls(guest, origin).await,
         }
     }
 
-    fn backend(&self, host: &str) -> Option<(String, Arc<Backend>)> {
-        let table = self.proxy.table.borrow();
-        let action = &table.routes.site(self.entry, host)?.first(host)?.action;
-        Some((action.source.clone(), table.backend(filters::draw(&action.shares)?.target.as_ref()?)?.clone()))
+    async fn converse_in_tls(&self, mut guest: Guest, mut origin: Origin) -> io::Result<()> {
+        let (hello, heard) = timeout(HANDSHAKE_TIMEOUT, tls::hello(&mut guest.stream)).await??;
+        origin.server_name = Some(tls::name(&hello.client_hello()));
+        let (protocol, verifier) = self.demands(&origin)?;
+        let config = match (protocol, &verifier) {
+            (Some(Protocol::Tls), _) => return self.join(guest, &origin, Some(&heard)).await,
+            (Some(Protocol::TlsTerminated), _) => self.tls.opaque.clone(),
+            (_, Some(verifier)) => self.tls.demanding(verifier),
+            (_, None) => self.tls.http.clone(),
+        };
+        drop(heard);
+        let stream = timeout(HANDSHAKE_TIMEOUT, StartHandshake::from_parts(hello, guest).into_stream(config)).await??;
+        if protocol == Some(Protocol::TlsTerminated) {
+            return self.join(stream, &origin, None).await;
+        }
+        let (_, session) = stream.get_ref();
+        if let Some(verifier) = verifier {
+            origin.shown = Shown::new(session.peer_certificates().unwrap_or_default(), &verifier);
+        }
+        let is_http2 = session.alpn_protocol() == Some(b"h2");
+        self.speak(stream, origin, is_http2).await
     }
 
-    /// Passes all bytes on, beginning with those that were `heard` already.
-    async fn join(&self, guest: Guest, client: IpAddr, host: &str, heard: &[u8]) -> io::Result<()> {
-        let (route, backend) = self.backend(host).ok_or_else(|| io::Error::other("no route has a backend for it"))?;
+    /// The protocol of the site that a client asks for, and who checks the certificate that it must show.
+    fn demands(&self, origin: &Origin) -> io::Result<(Option<Protocol>, Option<Arc<Verifier>>)> {
+        let table = self.proxy.table.borrow();
+        let Some(site) = table.routes.site(self.entry, origin.server_name.as_deref().unwrap_or_default()) else {
+            return Ok((None, None));
+        };
+        if !site.is_at(origin.local) {
+            return Err(io::Error::other("its Gateway is at other addresses"));
+        }
+        let verifier = site.clients.as_ref().map(|authorities| {
+            let verifier = table.certificates.trust.verifier(authorities).cloned();
+            verifier.ok_or_else(|| io::Error::other("its listener has no authority for clients' certificates"))
+        });
+        Ok((site.protocol, verifier.transpose()?))
+    }
+
+    /// The route of a connection, and the pods that are to be asked in turn.
+    fn pods(&self, origin: &Origin, is_passed_through: bool) -> Option<(String, Vec<Arc<Pod>>)> {
+        let (table, host) = (self.proxy.table.borrow(), origin.server_name.as_deref().unwrap_or_default());
+        let site = table.routes.site(self.entry, host).filter(|site| site.is_at(origin.local))?;
+        // It may have become another during the handshake, whose pods are not for just anybody's bytes.
+        site.protocol.filter(|protocol| matches!(protocol, Protocol::Tcp | Protocol::Tls | Protocol::TlsTerminated))?;
+        let action = &site.first(host)?.action;
+        let share = filters::draw(&action.shares)?;
+        let backend = table.backend(share.target.as_ref()?)?;
+        let tls = table.security(site, share.tls.as_ref().filter(|_| !is_passed_through))?;
         let mut tried = Vec::new();
-        while tried.len() < TRIES
-            && let Some(pod) = self.proxy.pool.next(&backend.endpoints, &tried)
-        {
-            tried.push(pod.at);
+        let next = || self.proxy.pool.next(&backend.endpoints, &tried, tls).inspect(|pod| tried.push(pod.at));
+        Some((action.source.clone(), std::iter::from_fn(next).take(TRIES).collect()))
+    }
+
+    /// Passes all bytes on. Where the client's own TLS goes through, they begin with those that were `heard` of it.
+    async fn join(&self, guest: impl AsyncRead + AsyncWrite, origin: &Origin, heard: Option<&[u8]>) -> io::Result<()> {
+        let found = self.pods(origin, heard.is_some());
+        let (route, pods) = found.ok_or_else(|| io::Error::other("no route has a backend for it"))?;
+        for pod in pods {
             let _busy = Busy::new(pod.clone());
-            let Ok(mut stream) = dial(pod.at).await.map(TokioIo::into_inner) else { continue };
+            let Ok(mut stream) = Box::pin(pod.dial(None)).await else { continue };
+            let (client, host) = (origin.client, origin.server_name.as_deref().unwrap_or_default());
             tracing::debug!(target: "access", %client, port = self.entry.port, host, route, pod = %pod.at);
-            stream.write_all(heard).await?;
+            stream.write_all(heard.unwrap_or_default()).await?;
             return carry(guest, stream, self.head_timeout).await;
         }
         Err(io::Error::other(format!("no pod of {route} takes it")))

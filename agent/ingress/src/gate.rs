@@ -19,6 +19,8 @@ pub struct Bounds {
     pub connections: usize,
     /// Those of them that come from one address (1024); further ones are closed at once.
     pub connections_each: usize,
+    /// Flows of UDP at once, on all ports (4096).
+    pub flows: usize,
     /// From its beginning, or from the last answer on, a connection has this long to bring the head of a request (20 s).
     pub head_timeout: Duration,
     /// For so long a client may take nothing of what is sent to it (120 s).
@@ -30,6 +32,7 @@ impl Default for Bounds {
         Bounds {
             connections: 4096,
             connections_each: 1024,
+            flows: 4096,
             head_timeout: Duration::from_secs(20),
             stall_timeout: Duration::from_secs(120),
         }

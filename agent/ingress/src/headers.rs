@@ -9,20 +9,24 @@ use http::header::{CONNECTION, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, Head
 use skiff_routing::Transport;
 
 use crate::routes::Entry;
+use crate::trust::Shown;
 
 /// Where the requests of a connection come from.
 #[derive(Debug)]
 pub struct Origin {
     pub client: IpAddr,
+    /// The address of this node that it came to.
+    pub local: IpAddr,
     pub entry: Entry,
     /// What the client asked for when TLS began.
     pub server_name: Option<String>,
+    pub shown: Shown,
     /// What pods are told of it: the same for each request.
     told: [(HeaderName, HeaderValue); 4],
 }
 
 impl Origin {
-    pub fn new(client: IpAddr, entry: Entry, server_name: Option<String>) -> Origin {
+    pub fn new(client: IpAddr, local: IpAddr, entry: Entry) -> Origin {
         let address = HeaderValue::try_from(client.to_canonical().to_string());
         let address = address.unwrap_or(HeaderValue::from_static("unknown"));
         let told = [
@@ -31,7 +35,8 @@ impl Origin {
             ("x-forwarded-for", address.clone()),
             ("x-real-ip", address),
         ];
-        Origin { client, entry, server_name, told: told.map(|(name, value)| (HeaderName::from_static(name), value)) }
+        let told = told.map(|(name, value)| (HeaderName::from_static(name), value));
+        Origin { client, local, entry, server_name: None, shown: Shown::default(), told }
     }
 }
 
@@ -77,9 +82,10 @@ fn has_http2(protocols: &HeaderValue) -> bool {
 /// The protocol that a message wants to go on in, if any. HTTP/2 is none: requests would follow that are never looked at here. A server may ignore the wish (RFC 9110,
 /// section 7.8).
 pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
+    let protocols = headers.get(UPGRADE)?;
     let words = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
     let asked = words.flat_map(|value| value.split(',')).any(|word| word.trim().eq_ignore_ascii_case("upgrade"));
-    headers.get(UPGRADE).filter(|protocols| asked && !has_http2(protocols)).cloned()
+    (asked && !has_http2(protocols)).then(|| protocols.clone())
 }
 
 /// Makes a client's headers those of a request to a pod. `host` is what the client asked for, with its port.
@@ -90,9 +96,9 @@ pub fn to_pod(headers: &mut HeaderMap, origin: &Origin, host: &HeaderValue) {
     if takes_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
-    let cookies: Vec<_> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
-    if cookies.len() > 1
-        && let Ok(one) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
+    let cookies = || headers.get_all(COOKIE).into_iter().map(HeaderValue::as_bytes);
+    if cookies().nth(1).is_some()
+        && let Ok(one) = HeaderValue::from_bytes(&cookies().collect::<Vec<_>>().join(&b"; "[..]))
     {
         headers.insert(COOKIE, one);
     }
@@ -147,8 +153,8 @@ mod tests {
             let mut all = headers(sent);
             let origin = Origin::new(
                 "192.0.2.7".parse().unwrap(),
+                "192.0.2.1".parse().unwrap(),
                 Entry { port: 443, transport: Transport::Tls, has_ingresses: true },
-                None,
             );
             to_pod(&mut all, &origin, &HeaderValue::from_static("a.example:81"));
             let mut expect: Vec<_> = TOLD.iter().chain(more).map(|line| line.to_string()).collect();

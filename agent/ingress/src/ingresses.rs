@@ -41,6 +41,7 @@ pub fn sites<'i>(ingresses: impl IntoIterator<Item = &'i Ingress>) -> BTreeMap<S
             has_tls: own().any(|(_, claim)| claim.has_tls),
             secrets: fitting().flat_map(|(_, claim)| claim.secrets.clone()).collect(),
             hosts: own().map(|(host, claim)| (host.clone(), claim.paths.clone())).collect(),
+            ..Site::default()
         }
     };
     claims.iter().map(|(host, claim)| (host.clone(), site(host, claim))).collect()

@@ -9,36 +9,48 @@
 //! | `hosts` | what an Ingress says of hosts, and whose claim to one counts. Pure |
 //! | `site`, `ingresses` | which rule of one owner a request is for, and Ingresses as such rules. Pure |
 //! | [`routes`] | which site a client has come to, by port and host. Pure |
-//! | `filters` | what a rule makes of a request |
+//! | `asked` | the host and the path that a request is for. Pure |
+//! | `filters`, `cors` | what a rule makes of a request and its answer |
 //! | [`certificates`] | which certificate a name has. Pure |
+//! | `trust`, `connector` | whose certificates are believed, and TLS to pods |
 //! | [`table`] | both, with where the backends' pods are |
 //! | `headers` | what a request and its answer say on their way. Pure |
 //! | `upload`, `answer` | the bodies of both |
 //! | `pool` | connections to pods, which of them is next, and which are kept |
+//! | `mirror`, `tee` | copies of requests, and of their bodies |
 //! | `proxy` | one request, from its head to its answer |
 //! | `gate`, `visits` | what a client may hold: places, and time without a request |
 //! | `relayed` | who a client is that comes through a load balancer |
 //! | `tls`, `connection` | one client: spoken to, or joined to a pod |
+//! | `udp`, `flows` | datagrams, and which pod those of a client go to |
 //! | `listen` | the ports: taken while there is something to serve |
 //!
 //! A request goes straight to a pod: no Service address and no translation is on its way.
 
 mod answer;
+mod asked;
 pub mod certificates;
 mod connection;
+mod connector;
+mod cors;
 mod filters;
+mod flows;
 mod gate;
 mod headers;
 mod hosts;
 mod ingresses;
 mod listen;
+mod mirror;
 mod pool;
 mod proxy;
 mod relayed;
 pub mod routes;
 mod site;
 pub mod table;
+mod tee;
 mod tls;
+mod trust;
+mod udp;
 mod upload;
 mod visits;
 

@@ -15,13 +15,17 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::connection::{HANDSHAKE_TIMEOUT, Reception};
+use crate::flows::Flows;
 use crate::gate::{Bounds, Gate, Guest};
+use crate::mirror::Mirrors;
 use crate::pool::Pool;
 use crate::proxy::Proxy;
 use crate::relayed::{self, Relays};
 use crate::routes::Entry;
+use crate::site::Site;
 use crate::table::Table;
 use crate::tls;
+use crate::udp::UdpPort;
 
 /// A port that somebody else has is tried again after this.
 const TAKE_AGAIN: Duration = Duration::from_secs(5);
@@ -57,6 +61,7 @@ pub struct Server {
 struct Ground {
     proxy: Arc<Proxy>,
     gate: Gate,
+    flows: Flows,
     relays: Relays,
     bounds: Bounds,
 }
@@ -65,8 +70,9 @@ impl Server {
     /// Serves what the newest table says.
     pub fn start(ports: Ports, bounds: Bounds, relays: Relays, table: watch::Receiver<Arc<Table>>) -> Server {
         let (pool, https_port, draining) = (Pool::default(), ports.https, watch::Sender::new(false));
-        let proxy = Arc::new(Proxy { table, pool, https_port, answered: Default::default(), draining });
-        let ground = Arc::new(Ground { proxy: proxy.clone(), gate: Gate::new(&bounds), relays, bounds });
+        let (mirrors, flows) = (Mirrors::default(), Flows::new(bounds.flows));
+        let proxy = Arc::new(Proxy { table, pool, mirrors, https_port, answered: Default::default(), draining });
+        let ground = Arc::new(Ground { proxy: proxy.clone(), gate: Gate::new(&bounds), flows, relays, bounds });
         let (told, listening) = watch::channel(Listening::default());
         let mut tasks = JoinSet::new();
         tasks.spawn(keep_ports(ground, ports, told));
@@ -95,7 +101,7 @@ async fn tidy(proxy: Arc<Proxy>) {
     let mut table = proxy.table.clone();
     loop {
         let now = table.borrow_and_update().clone();
-        proxy.pool.tidy(now.endpoints());
+        proxy.pool.tidy(now.endpoints(), now.certificates.trust.connectors());
         tokio::select! {
             changed = table.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(TIDY_EVERY) => {}
@@ -131,7 +137,7 @@ async fn follow(ground: &Arc<Ground>, own: &[Entry], table: &Table, open: &mut O
     let of_ingresses = if table.routes.has_ingresses() { own } else { &[] };
     let mut of_gateways = Vec::new();
     for (port, transport) in table.routes.ports() {
-        match own.iter().find(|entry| entry.port == port) {
+        match own.iter().find(|entry| entry.transport.socket(entry.port) == transport.socket(port)) {
             Some(entry) if entry.transport != transport => {
                 now.refused_to_gateways.push(format!("port {port} is kept for Ingresses, with another protocol"));
             }
@@ -144,18 +150,18 @@ async fn follow(ground: &Arc<Ground>, own: &[Entry], table: &Table, open: &mut O
         // It may be wanted at once, for another protocol.
         task.shutdown().await;
     }
-    for (entries, ports, refused) in [
-        (of_ingresses, &mut now.ports, &mut now.refused),
-        (&of_gateways[..], &mut now.gateways.ports, &mut now.refused_to_gateways),
-    ] {
-        for entry in entries {
-            match have_open(ground, *entry, open).await {
-                Ok(at) => ports.push(at),
-                Err(error) => refused.push(format!("port {} cannot be taken: {error}", entry.port)),
+    let wanted = of_ingresses.iter().map(|entry| (*entry, false)).chain(of_gateways.iter().map(|entry| (*entry, true)));
+    for (entry, is_of_gateway) in wanted.collect::<Vec<_>>() {
+        match have_open(ground, entry, open).await {
+            Ok(at) if is_of_gateway => now.gateways.ports.push(entry.transport.socket(at)),
+            Ok(at) => now.ports.push(at),
+            Err(error) => {
+                let refused = if is_of_gateway { &mut now.refused_to_gateways } else { &mut now.refused };
+                refused.push(format!("port {} cannot be taken: {error}", entry.transport.socket(entry.port)));
             }
         }
     }
-    let secrets = table.routes.listeners().flat_map(|site| &site.secrets);
+    let secrets = table.routes.listeners().flat_map(Site::all_secrets);
     let unusable: BTreeSet<_> = secrets.filter(|secret| table.certificates.refused.contains_key(*secret)).collect();
     now.gateways.unusable = unusable.into_iter().cloned().collect();
     now
@@ -165,6 +171,13 @@ async fn have_open(ground: &Arc<Ground>, entry: Entry, open: &mut Open) -> io::R
     if let Some((at, _)) = open.get(&entry) {
         return Ok(*at);
     }
+    let mut task = JoinSet::new();
+    if entry.transport == Transport::Datagram {
+        let ((port, at), ground) = (UdpPort::take(entry.port)?, ground.clone());
+        task.spawn(async move { ground.flows.serve(port, entry, ground.proxy.table.clone()).await });
+        open.insert(entry, (at, task));
+        return Ok(at);
+    }
     let ((listener, at), proxy) = (take_port(entry.port).await?, ground.proxy.clone());
     // Connections inherit these: the kernel ends one whose client has vanished, or takes nothing of what waits for it.
     let Bounds { head_timeout, stall_timeout, .. } = ground.bounds;
@@ -172,8 +185,7 @@ async fn have_open(ground: &Arc<Ground>, entry: Entry, open: &mut Open) -> io::R
     setsockopt(&listener, sockopt::TcpKeepIdle, &60)?;
     setsockopt(&listener, sockopt::TcpKeepInterval, &15)?;
     setsockopt(&listener, sockopt::TcpUserTimeout, &(stall_timeout.as_millis() as u32))?;
-    let tls = tls::config(proxy.table.clone(), entry).map_err(io::Error::other)?;
-    let mut task = JoinSet::new();
+    let tls = tls::Configs::new(proxy.table.clone(), entry).map_err(io::Error::other)?;
     task.spawn(take_in(ground.clone(), listener, Arc::new(Reception { proxy, entry, tls, head_timeout })));
     open.insert(entry, (at, task));
     Ok(at)

@@ -6,18 +6,25 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use http::{Request, Response, Version};
+use http::header::HOST;
+use http::uri::{Authority, Scheme};
+use http::{Request, Response, Uri, Version};
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
+use crate::connector::Connector;
 use crate::table::Speaks;
+use crate::trust::Numbered;
 use crate::upload::Upload;
 
 /// Within a cluster a pod takes a connection at once. Who does not within this time is given up, and another asked.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
+/// A handshake of TLS is work for the pod's program, which may be busy.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 /// Unused connections that are kept to one pod, and for how long.
 const IDLE_MAX: usize = 256;
 const IDLE_FOR: Duration = Duration::from_secs(60);
@@ -27,15 +34,25 @@ const PING_EVERY: Duration = Duration::from_secs(20);
 /// Pods that are asked for one request or connection before it is given up.
 pub const TRIES: usize = 3;
 
+/// How pods are spoken to; None: without TLS.
+pub type Security<'t> = Option<&'t Arc<Numbered<Connector>>>;
+
+/// A connection to a pod, with TLS or without.
+pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+
 /// The pods that are known.
 #[derive(Default)]
 pub struct Pool {
-    pods: Mutex<HashMap<SocketAddr, Arc<Pod>>>,
+    /// By address and the number of the connector, or 0: a connection is for those only who would have made it the same way.
+    pods: Mutex<HashMap<(SocketAddr, u64), Arc<Pod>>>,
 }
 
 /// A port of a pod.
 pub struct Pod {
     pub at: SocketAddr,
+    tls: Option<Arc<Numbered<Connector>>>,
     /// Requests that it has not answered whole yet.
     under_way: AtomicUsize,
     idle: Mutex<Vec<(Instant, http1::SendRequest<Upload>)>>,
@@ -83,35 +100,50 @@ fn two(all: &[SocketAddr], tried: &[SocketAddr], begin: [usize; 2]) -> Option<[S
 
 impl Pool {
     /// The less busy of two that are drawn: as even as looking at all, without everybody running to the same one. None where all were tried.
-    pub fn next(&self, all: &[SocketAddr], tried: &[SocketAddr]) -> Option<Arc<Pod>> {
+    pub fn next(&self, all: &[SocketAddr], tried: &[SocketAddr], tls: Security<'_>) -> Option<Arc<Pod>> {
         let begin = [rand::random_range(0..all.len().max(1)), rand::random_range(0..all.len().max(1))];
         let drawn = two(all, tried, begin)?;
-        let mut pods = lock(&self.pods);
-        let drawn = drawn.map(|at| pods.entry(at).or_insert_with(|| Arc::new(Pod::new(at))).clone());
+        let (number, mut pods) = (tls.map_or(0, |tls| tls.number), lock(&self.pods));
+        let mut pod = |at| pods.entry((at, number)).or_insert_with(|| Arc::new(Pod::new(at, tls))).clone();
+        let (first, second) = (pod(drawn[0]), (drawn[1] != drawn[0]).then(|| pod(drawn[1])));
         drop(pods);
-        drawn.into_iter().min_by_key(|pod| pod.under_way.load(Ordering::Relaxed))
+        Some(second.filter(|second| second.under_way() < first.under_way()).unwrap_or(first))
     }
 
     /// Forgets pods to which no request goes any more, with what is kept to them, and connections that nobody has used for long. What is under way ends by itself.
-    pub fn tidy(&self, wanted: impl Iterator<Item = SocketAddr>) {
+    pub fn tidy(&self, wanted: impl Iterator<Item = SocketAddr>, connectors: impl Iterator<Item = u64>) {
         let wanted: HashSet<_> = wanted.collect();
-        lock(&self.pods).retain(|at, pod| {
+        let connectors: HashSet<_> = connectors.chain([0]).collect();
+        lock(&self.pods).retain(|(at, connector), pod| {
             lock(&pod.idle).retain(|(since, kept)| since.elapsed() < IDLE_FOR && !kept.is_closed());
-            wanted.contains(at)
+            wanted.contains(at) && connectors.contains(connector)
         });
     }
 }
 
-pub async fn dial(at: SocketAddr) -> Result<TokioIo<TcpStream>, String> {
-    let stream = timeout(CONNECT_MAX, TcpStream::connect(at)).await;
-    let stream = stream.map_err(|_| "it takes no connection".to_owned())?.map_err(|error| error.to_string())?;
-    let _ = stream.set_nodelay(true);
-    Ok(TokioIo::new(stream))
-}
-
 impl Pod {
-    fn new(at: SocketAddr) -> Pod {
-        Pod { at, under_way: AtomicUsize::new(0), idle: Mutex::default(), shared: Mutex::default() }
+    fn new(at: SocketAddr, tls: Security<'_>) -> Pod {
+        Pod { at, tls: tls.cloned(), under_way: AtomicUsize::new(0), idle: Mutex::default(), shared: Mutex::default() }
+    }
+
+    pub fn under_way(&self) -> usize {
+        self.under_way.load(Ordering::Relaxed)
+    }
+
+    /// A new connection. `protocol` is what TLS is to announce, if there is TLS.
+    pub async fn dial(&self, protocol: Option<&str>) -> Result<Box<dyn Stream>, String> {
+        let stream = timeout(CONNECT_MAX, TcpStream::connect(self.at)).await;
+        let stream = stream.map_err(|_| "it takes no connection".to_owned())?.map_err(|error| error.to_string())?;
+        let _ = stream.set_nodelay(true);
+        let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
+        match timeout(HANDSHAKE_MAX, tls.made.connect(stream, protocol)).await.unwrap_or_else(|late| Err(late.into())) {
+            Ok(stream) => Ok(Box::new(stream)),
+            Err(error) => {
+                // No status can tell that a pod's certificate is not the one that its policy expects.
+                tracing::info!(pod = %self.at, %error, "TLS to a pod fails");
+                Err(error.to_string())
+            }
+        }
     }
 
     /// Sends a request, over a connection that was kept or a new one; gives the answer as soon as its head is there. Dialling is rare and large, so it is boxed: each request
@@ -164,7 +196,7 @@ impl Pod {
     }
 
     async fn dial_http1(&self) -> Result<http1::SendRequest<Upload>, String> {
-        let stream = dial(self.at).await?;
+        let stream = TokioIo::new(self.dial(Some("http/1.1")).await?);
         let (sender, connection) = http1::handshake(stream).await.map_err(|error| error.to_string())?;
         // How it ended is told to who waits for an answer.
         tokio::spawn(async move { drop(connection.with_upgrades().await) });
@@ -194,6 +226,10 @@ impl Pod {
 
     async fn send_http2(&self, mut request: Request<Upload>) -> Result<Response<Incoming>, Failure> {
         *request.version_mut() = Version::HTTP_2;
+        let Some(whole) = self.whole_uri(&request) else {
+            return Err(Failure::NotSent { request: Box::new(request), why: "the request names no host".into() });
+        };
+        *request.uri_mut() = whole;
         loop {
             let kept = lock(&self.shared).clone().filter(|kept| !kept.is_closed());
             let is_kept = kept.is_some();
@@ -215,8 +251,16 @@ impl Pod {
         }
     }
 
+    /// HTTP/2 says there what HTTP/1 says in the Host header.
+    fn whole_uri(&self, request: &Request<Upload>) -> Option<Uri> {
+        let mut parts = request.uri().clone().into_parts();
+        parts.scheme = Some(if self.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP });
+        parts.authority = Some(Authority::try_from(request.headers().get(HOST)?.as_bytes()).ok()?);
+        Uri::from_parts(parts).ok()
+    }
+
     async fn dial_http2(&self) -> Result<http2::SendRequest<Upload>, String> {
-        let stream = dial(self.at).await?;
+        let stream = TokioIo::new(self.dial(Some("h2")).await?);
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_EVERY).adaptive_window(true);
         let (sender, connection) = builder.handshake(stream).await.map_err(|error| error.to_string())?;

@@ -6,26 +6,29 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderValue};
-use http::uri::{Authority, PathAndQuery};
 use http::{Request, Response, StatusCode, Uri, Version};
 use hyper::body::{Body as _, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use skiff_routing::{Filters, Protocol, Redirect, Target, Terms, Transport};
+use skiff_routing::{BackendTls, Filters, Protocol, Redirect, Share, Target, Terms, Transport};
 use tokio::sync::watch;
 
 use crate::answer::{Answer, Refusal};
+use crate::asked::{Asked, bad};
+use crate::cors::Question;
 use crate::filters;
 use crate::headers::{self, Origin};
-use crate::pool::{Busy, Failure, Pod, Pool, TRIES};
+use crate::mirror::{self, Mirrors};
+use crate::pool::{Busy, Failure, Pod, Pool, Security, TRIES};
 use crate::site::{Choice, Site};
 use crate::table::{Backend, Speaks, Table};
-use crate::upload::{Progress, Upload};
+use crate::upload::{Progress, Upload, with_head_of};
 
 /// What all requests share.
 pub struct Proxy {
     pub table: watch::Receiver<Arc<Table>>,
     pub pool: Pool,
+    pub mirrors: Mirrors,
     /// Where clients are sent who should speak TLS; None where it is not served.
     pub https_port: Option<u16>,
     /// Answers by the first digit of their status.
@@ -34,43 +37,36 @@ pub struct Proxy {
     pub draining: watch::Sender<bool>,
 }
 
-/// What a client asks for.
-struct Asked {
-    /// As the client wrote it, with a port if it gave one.
-    written: HeaderValue,
-    /// In lower case, without a port.
-    host: String,
-    path: PathAndQuery,
+/// What was decided for a request before anything is done.
+struct Course<'t> {
+    table: &'t Table,
+    site: &'t Site,
+    choice: &'t Choice,
+    /// None where nobody has any weight.
+    share: Option<&'t Share>,
 }
 
-fn bad(words: &str) -> Refusal {
-    Refusal::new(StatusCode::BAD_REQUEST, words)
+/// The pods of a Service, and how this request would go to them.
+struct Upstream<'t> {
+    backend: &'t Backend,
+    speaks: Speaks,
+    tls: Security<'t>,
 }
 
-/// A path that leads upwards would be matched as one thing and served as another. Clients resolve it before they ask (RFC 3986, section 5.2.4).
-fn leads_upwards(path: &str) -> bool {
-    // Some servers decode before they resolve, take a backslash for a slash, or cut an element at a semicolon.
-    let path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
-    path.split(['/', '\\']).any(|element| matches!(element.split(';').next(), Some("." | "..")))
-}
+impl<'t> Course<'t> {
+    /// The rule's, then its backend's.
+    fn filters(&self) -> impl DoubleEndedIterator<Item = &'t Filters> + use<'t> {
+        std::iter::once(&self.choice.action.filters).chain(self.share.map(|share| &share.filters))
+    }
 
-impl Asked {
-    fn of<B>(request: &Request<B>) -> Result<Asked, Refusal> {
-        let authority = match request.uri().authority() {
-            Some(authority) => authority.clone(),
-            None => {
-                let host = request.headers().get(HOST).ok_or_else(|| bad("the request names no host"))?;
-                Authority::try_from(host.as_bytes()).map_err(|_| bad("the Host header names no host"))?
-            }
-        };
-        let path = request.uri().path_and_query().cloned().ok_or_else(|| bad("the request names no path"))?;
-        if leads_upwards(path.path()) {
-            return Err(bad("the path has . or .. in it; ask for the one that is meant"));
+    fn upstream(&self, target: &Target, tls: Option<&BackendTls>, is_grpc: bool) -> Result<Upstream<'t>, Refusal> {
+        let refuse = |words: &str| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, words);
+        let backend = self.table.backend(target).ok_or_else(|| refuse("the service of this address is not there"))?;
+        if backend.endpoints.is_empty() {
+            return Err(refuse("the service of this address has no pod that is ready"));
         }
-        let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
-        let written = authority.as_str().rsplit('@').next().unwrap_or_default();
-        let written = HeaderValue::from_str(written).map_err(|_| bad("the request names no host"))?;
-        Ok(Asked { written, host, path })
+        let tls = self.table.security(self.site, tls).ok_or_else(|| refuse("TLS to the service cannot be set up"))?;
+        Ok(Upstream { backend, speaks: if is_grpc { Speaks::Http2 } else { backend.speaks }, tls })
     }
 }
 
@@ -85,9 +81,19 @@ impl Proxy {
             if let Some(answer) = table.routes.challenge(asked.path.path()) {
                 return Ok(Response::new(Answer::Own(Some(answer.clone().into()))));
             }
-            let choice = self.choose(&table, origin, asked, &request)?;
-            route = &choice.action.source;
-            self.act(&table, choice, (origin, asked), request).await
+            let course = self.choose(&table, origin, asked, &request)?;
+            route = &course.choice.action.source;
+            let cors = course.filters().rev().find_map(|filters| filters.cors.as_ref());
+            let cors = cors.map(|cors| (cors, Box::new(Question::of(&request))));
+            let mut response = match cors.as_ref().is_some_and(|(_, question)| question.is_preflight()) {
+                true => Response::new(Answer::Own(None)),
+                false => self.act(&course, (origin, asked), request).await.unwrap_or_else(Refusal::response),
+            };
+            // Also of a refusal: a page would not even learn its status.
+            if let Some((cors, question)) = cors {
+                question.answer(cors, response.headers_mut());
+            }
+            Ok(response)
         };
         let response = answered.await.unwrap_or_else(Refusal::response);
         let status = response.status().as_u16();
@@ -107,14 +113,16 @@ impl Proxy {
         origin: &Origin,
         asked: &Asked,
         request: &Request<Incoming>,
-    ) -> Result<&'t Choice, Refusal> {
+    ) -> Result<Course<'t>, Refusal> {
         let unknown =
             || Refusal::new(StatusCode::NOT_FOUND, format!("there is no rule for {}{}", asked.host, asked.path.path()));
-        let site = table.routes.site(origin.entry, &asked.host).ok_or_else(unknown)?;
+        let site = table.routes.site(origin.entry, &asked.host).filter(|site| site.is_at(origin.local));
+        let site = site.ok_or_else(unknown)?;
         // A client may use a connection for every name in its certificate; a listener has only those that began with it.
         let other_name = origin.server_name.as_ref().filter(|name| **name != asked.host);
         let is_other = |first: &Site| !std::ptr::eq(first, site) && first.protocol.or(site.protocol).is_some();
-        if site.protocol == Some(Protocol::Tls)
+        if matches!(site.protocol, Some(Protocol::Tls | Protocol::TlsTerminated))
+            || !table.certificates.trust.admits(site, &origin.shown)
             || other_name.is_some_and(|name| table.routes.site(origin.entry, name).is_none_or(is_other))
         {
             return Err(Refusal::new(StatusCode::MISDIRECTED_REQUEST, "this host needs a connection of its own"));
@@ -130,38 +138,33 @@ impl Proxy {
             };
             return Err(redirect(&to, choice, (origin, asked)));
         }
-        Ok(choice)
+        Ok(Course { table, site, choice, share: filters::draw(&choice.action.shares) })
     }
 
     /// Does what a rule says.
     async fn act(
         &self,
-        table: &Table,
-        choice: &Choice,
+        course: &Course<'_>,
         from: (&Origin, &Asked),
         request: Request<Incoming>,
     ) -> Result<Response<Answer>, Refusal> {
-        let share = filters::draw(&choice.action.shares);
-        let all = [Some(&choice.action.filters), share.map(|share| &share.filters)];
-        let mut response = match all.iter().flatten().find_map(|filters| filters.redirect.as_ref()) {
-            Some(to) => redirect(to, choice, from).response(),
+        let mut response = match course.filters().find_map(|filters| filters.redirect.as_ref()) {
+            Some(to) => redirect(to, course.choice, from).response(),
             None => {
-                let target = share.and_then(|share| share.target.as_ref()).ok_or_else(|| {
+                let is_grpc = is_grpc(&request);
+                let Some(Share { target: Some(target), tls, .. }) = course.share else {
                     // Clients of gRPC read 503 as UNAVAILABLE.
-                    let status = if is_grpc(&request) {
-                        StatusCode::SERVICE_UNAVAILABLE
-                    } else {
-                        StatusCode::INTERNAL_SERVER_ERROR
-                    };
-                    Refusal::new(status, "the route of this address has no backend that can be used")
-                })?;
-                let sent = self.forward(backend(table, target)?, (choice, all), from, request).await;
-                sent.inspect_err(|Refusal { status, words, .. }| {
+                    let status =
+                        if is_grpc { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::INTERNAL_SERVER_ERROR };
+                    return Err(Refusal::new(status, "the route of this address has no backend that can be used"));
+                };
+                let to = course.upstream(target, tls.as_ref(), is_grpc)?;
+                self.forward(&to, course, from, request).await.inspect_err(|Refusal { status, words, .. }| {
                     tracing::info!(service = %target, url = format!("{}{}", from.1.host, from.1.path), %status, "{words}");
                 })?
             }
         };
-        for edits in all.iter().flatten().filter_map(|filters| filters.response.as_ref()) {
+        for edits in course.filters().filter_map(|filters| filters.response.as_ref()) {
             filters::edit(response.headers_mut(), edits);
         }
         Ok(response)
@@ -169,46 +172,47 @@ impl Proxy {
 
     async fn forward(
         &self,
-        backend: &Backend,
-        (choice, all): (&Choice, [Option<&Filters>; 2]),
+        to: &Upstream<'_>,
+        course: &Course<'_>,
         (origin, asked): (&Origin, &Asked),
         mut request: Request<Incoming>,
     ) -> Result<Response<Answer>, Refusal> {
-        let terms = &choice.action.terms;
+        let terms = &course.choice.action.terms;
         let length = request.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
         if length.is_some_and(|length| length > terms.body_bytes_max) {
             return Err(too_long(terms));
         }
         let protocol = headers::upgrade(request.headers()).filter(|_| request.version() == Version::HTTP_11);
         let client = protocol.as_ref().map(|_| hyper::upgrade::on(&mut request));
-        let speaks = if is_grpc(&request) { Speaks::Http2 } else { backend.speaks };
         let (mut parts, body) = request.into_parts();
         let (body, progress) = Upload::new(body, terms.body_bytes_max);
         headers::to_pod(&mut parts.headers, origin, &asked.written);
         if let Some(protocol) = protocol {
             headers::go_on_in(&mut parts.headers, protocol);
         }
-        let mut path = asked.path.clone();
-        for Filters { request, rewrite, .. } in all.into_iter().flatten() {
-            request.iter().for_each(|edits| filters::edit(&mut parts.headers, edits));
-            let Some(rewrite) = rewrite else { continue };
-            if let Some(host) = rewrite.hostname.as_ref().and_then(|host| host.parse().ok()) {
-                parts.headers.insert(HOST, host);
-            }
-            if let Some(new) = &rewrite.path {
-                path = filters::path(&asked.path, &choice.path, Some(new))
-                    .parse()
-                    .map_err(|_| bad("the path cannot be rewritten"))?;
-            }
+        parts.uri = rewritten(course, asked, &mut parts.headers)?;
+        let mut request = Request::from_parts(parts, body);
+        // What follows an upgrade is a talk between two, of which no copy makes sense.
+        if client.is_none() {
+            self.mirror(course, &mut request);
         }
-        parts.uri = uri(speaks, path, &parts.headers)?;
         let mut deadline = terms.whole_timeout.map(|limit| Box::pin(tokio::time::sleep(limit)));
         let (response, busy) = tokio::select! {
             biased;
-            sent = self.send(Request::from_parts(parts, body), &progress, (backend, speaks), terms) => sent?,
+            sent = self.send(request, &progress, to, terms) => sent?,
             Some(limit) = async { deadline.as_mut()?.await; terms.whole_timeout } => return Err(too_slow(limit)),
         };
         Ok(answer(response, busy, client, deadline))
+    }
+
+    fn mirror(&self, course: &Course<'_>, request: &mut Request<Upload>) {
+        for one in course.filters().flat_map(|filters| &filters.mirrors).filter(|one| mirror::is_drawn(one)) {
+            if let Ok(to) = course.upstream(&one.target, one.tls.as_ref(), is_grpc(request))
+                && let Some(pod) = self.pool.next(&to.backend.endpoints, &[], to.tls)
+            {
+                self.mirrors.copy(request, pod, to.speaks);
+            }
+        }
     }
 
     /// Asks one pod after the other, until one answers or may have begun to.
@@ -216,16 +220,16 @@ impl Proxy {
         &self,
         mut request: Request<Upload>,
         progress: &Arc<Progress>,
-        (backend, speaks): (&Backend, Speaks),
+        to: &Upstream<'_>,
         terms: &Terms,
     ) -> Result<(Response<Incoming>, Busy), Refusal> {
         let mut spare = repetition(&request, progress);
         let (mut tried, mut last) = (Vec::new(), String::new());
         while tried.len() < TRIES
-            && let Some(pod) = self.pool.next(&backend.endpoints, &tried)
+            && let Some(pod) = self.pool.next(&to.backend.endpoints, &tried, to.tls)
         {
             let busy = Busy::new(pod.clone());
-            let answer = progress.patiently(terms.answer_timeout, Pod::send(&pod, request, speaks)).await;
+            let answer = progress.patiently(terms.answer_timeout, Pod::send(&pod, request, to.speaks)).await;
             match answer.ok_or_else(|| too_slow(terms.answer_timeout))? {
                 Ok(response) => return Ok((response, busy)),
                 Err(Failure::NotSent { request: back, why }) => {
@@ -245,7 +249,7 @@ impl Proxy {
     }
 }
 
-fn is_grpc(request: &Request<Incoming>) -> bool {
+fn is_grpc<B>(request: &Request<B>) -> bool {
     request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
@@ -271,38 +275,28 @@ fn too_long(terms: &Terms) -> Refusal {
     Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, words)
 }
 
-/// The pods behind a route.
-fn backend<'t>(table: &'t Table, target: &Target) -> Result<&'t Backend, Refusal> {
-    let refuse = |words: &str| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, words);
-    let backend = table.backend(target).ok_or_else(|| refuse("the service of this address is not there"))?;
-    match backend.endpoints.is_empty() {
-        true => Err(refuse("the service of this address has no pod that is ready")),
-        false => Ok(backend),
-    }
-}
-
 /// A second one of a request that may be sent twice: it changes nothing, and has no body.
 fn repetition(request: &Request<Upload>, progress: &Arc<Progress>) -> Option<Request<Upload>> {
     let may_be =
         request.method().is_safe() && request.body().is_end_stream() && headers::upgrade(request.headers()).is_none();
-    may_be.then(|| {
-        let mut again = Request::new(Upload::none(progress.clone()));
-        *again.method_mut() = request.method().clone();
-        *again.uri_mut() = request.uri().clone();
-        *again.headers_mut() = request.headers().clone();
-        again
-    })
+    may_be.then(|| with_head_of(request, Upload::none(progress.clone())))
 }
 
-/// What a pod is asked for. HTTP/2 says there what HTTP/1 says in the Host header.
-fn uri(speaks: Speaks, path: PathAndQuery, headers: &http::HeaderMap) -> Result<Uri, Refusal> {
-    let mut parts = http::uri::Parts::default();
-    parts.path_and_query = Some(path);
-    if speaks == Speaks::Http2 {
-        parts.scheme = Some(http::uri::Scheme::HTTP);
-        parts.authority = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+/// Edits the headers as the filters say, and gives the path that a pod is asked for.
+fn rewritten(course: &Course<'_>, asked: &Asked, headers: &mut http::HeaderMap) -> Result<Uri, Refusal> {
+    let mut path = asked.path.clone();
+    for Filters { request, rewrite, .. } in course.filters() {
+        request.iter().for_each(|edits| filters::edit(headers, edits));
+        let Some(rewrite) = rewrite else { continue };
+        if let Some(host) = rewrite.hostname.as_ref().and_then(|host| host.parse().ok()) {
+            headers.insert(HOST, host);
+        }
+        if let Some(new) = &rewrite.path {
+            let new = filters::path(&asked.path, &course.choice.path, Some(new));
+            path = new.parse().map_err(|_| bad("the path cannot be rewritten"))?;
+        }
     }
-    Uri::from_parts(parts).map_err(|_| bad("the URL cannot be read"))
+    Ok(path.into())
 }
 
 /// A pod's answer as the client gets it. Where both go on in another protocol, they are joined.
@@ -329,45 +323,4 @@ fn answer(
         drop(busy);
     });
     response.map(|_| Answer::Own(None))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_is_asked_for_is_read_from_the_url_or_the_host() {
-        let check = |uri: &str, host: &str, expect: Result<&str, &str>| {
-            let mut request = Request::get(uri);
-            if !host.is_empty() {
-                request = request.header(HOST, host);
-            }
-            let found = Asked::of(&request.body(()).unwrap());
-            let found = found.map(|asked| format!("{} {}", asked.host, asked.path)).map_err(|refusal| refusal.words);
-            match expect {
-                Ok(expect) => assert_eq!(found.unwrap(), expect, "{uri} {host}"),
-                Err(part) => {
-                    assert!(found.as_ref().is_err_and(|words| words.contains(part)), "{uri} {host}: {found:?}")
-                }
-            }
-        };
-        check("/a?b=c", "A.Example:8080", Ok("a.example /a?b=c"));
-        check("/", "a.example.", Ok("a.example /"));
-        check("http://b.example/x", "a.example", Ok("b.example /x"));
-        check("/", "", Err("names no host"));
-        check("/", "a b", Err("names no host"));
-        check("/a/../b", "a.example", Err(".. in it"));
-        check("/a/%2E%2e/b", "a.example", Err(".. in it"));
-        check("/a/.../b..", "a.example", Ok("a.example /a/.../b.."));
-    }
-
-    #[test]
-    fn no_spelling_leads_upwards() {
-        for path in ["/a/../b", "/%2E%2e", "/..%2fb", "/a%5c..", "/..;x/b", "/./b"] {
-            assert!(leads_upwards(path), "{path}");
-        }
-        for path in ["/", "/a..b", "/.well-known/...", "/a%2fb;.."] {
-            assert!(!leads_upwards(path), "{path}");
-        }
-    }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::Ingress;
-use skiff_routing::{Listener, Part, Route, Target, Transport};
+use skiff_routing::{Listener, Part, Route, Socket, Target, Transport};
 
 use crate::hosts::{key, keys, near_keys};
 use crate::ingresses;
@@ -31,8 +31,9 @@ type Sites = BTreeMap<String, Site>;
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Routes {
     ingresses: Sites,
-    listeners: BTreeMap<u16, (Transport, Sites)>,
+    listeners: BTreeMap<Socket, (Transport, Sites)>,
     challenges: Vec<String>,
+    authorities: BTreeMap<String, Arc<str>>,
 }
 
 impl Routes {
@@ -44,6 +45,7 @@ impl Routes {
                 Part::Listeners(listeners) => listeners.iter().for_each(|listener| whole.listen(listener)),
                 Part::Route(route) => routes.push(route),
                 Part::Challenges(answers) => whole.challenges.clone_from(answers),
+                Part::Authority { name, pem } => drop(whole.authorities.insert(name.clone(), pem.as_str().into())),
             }
         }
         routes.sort_by_key(|route| route.since);
@@ -52,9 +54,10 @@ impl Routes {
     }
 
     fn listen(&mut self, listener: &Listener) {
-        let Listener { port, host, protocol, since, secrets } = listener.clone();
-        let (_, sites) = self.listeners.entry(port).or_insert((protocol.transport(), Sites::new()));
-        let site = Site { protocol: Some(protocol), since, has_tls: false, secrets, hosts: BTreeMap::new() };
+        let Listener { host, protocol, since, secrets, clients, client_secret, addresses, .. } = listener.clone();
+        let (_, sites) = self.listeners.entry(listener.socket()).or_insert((protocol.transport(), Sites::new()));
+        let site =
+            Site { protocol: Some(protocol), since, secrets, clients, client_secret, addresses, ..Site::default() };
         sites.insert(key(&host).to_owned(), site);
     }
 
@@ -65,7 +68,8 @@ impl Routes {
         });
         let choices: Vec<_> = choices.collect();
         for at in &route.attachments {
-            let site = self.listeners.get_mut(&at.port).and_then(|(_, sites)| sites.get_mut(key(&at.listener_host)));
+            let socket = Socket { port: at.port, is_udp: at.is_udp };
+            let site = self.listeners.get_mut(&socket).and_then(|(_, sites)| sites.get_mut(key(&at.listener_host)));
             let Some(site) = site else { continue };
             for host in &at.hosts {
                 let paths = site.hosts.entry(key(host).to_owned()).or_insert_with(|| Paths::new(route.since));
@@ -76,7 +80,8 @@ impl Routes {
 
     /// `host` is in lower case and without a port.
     pub(crate) fn site(&self, entry: Entry, host: &str) -> Option<&Site> {
-        let listeners = self.listeners.get(&entry.port).filter(|(transport, _)| *transport == entry.transport);
+        let listeners = self.listeners.get(&entry.transport.socket(entry.port));
+        let listeners = listeners.filter(|(transport, _)| *transport == entry.transport);
         let listener = listeners.and_then(|(_, sites)| keys(host).find_map(|key| sites.get_key_value(key)));
         let ingress = near_keys(host).into_iter().find_map(|key| self.ingresses.get_key_value(key));
         let rivals = ingress.filter(|_| entry.has_ingresses).into_iter().chain(listener);
@@ -93,25 +98,29 @@ impl Routes {
         self.challenges.iter().find(|answer| answer.split('.').next() == Some(token))
     }
 
+    /// Its certificates, as PEM.
+    pub(crate) fn authority(&self, name: &str) -> Option<&Arc<str>> {
+        self.authorities.get(name)
+    }
+
     pub(crate) fn listeners(&self) -> impl Iterator<Item = &Site> {
         self.listeners.values().flat_map(|(_, sites)| sites.values())
     }
 
     /// Those of Gateways.
     pub(crate) fn ports(&self) -> impl Iterator<Item = (u16, Transport)> {
-        self.listeners.iter().map(|(port, (transport, _))| (*port, *transport))
+        self.listeners.iter().map(|(socket, (transport, _))| (socket.port, *transport))
     }
 
     /// Where certificates are: `NAMESPACE/NAME`.
     pub fn secrets(&self) -> BTreeSet<&String> {
-        self.ingresses.values().chain(self.listeners()).flat_map(|site| &site.secrets).collect()
+        self.ingresses.values().chain(self.listeners()).flat_map(Site::all_secrets).collect()
     }
 
     /// Everything to which a request may go.
     pub fn targets(&self) -> BTreeSet<&Target> {
-        let hosts = self.ingresses.values().chain(self.listeners()).flat_map(|site| site.hosts.values());
-        let shares = hosts.flat_map(|paths| paths.choices()).flat_map(|choice| &choice.action.shares);
-        shares.filter_map(|share| share.target.as_ref()).collect()
+        let actions = self.ingresses.values().chain(self.listeners()).flat_map(Site::actions);
+        actions.flat_map(|action| action.backends()).map(|(target, _)| target).collect()
     }
 
     pub fn has_ingresses(&self) -> bool {
@@ -123,7 +132,7 @@ impl Routes {
 mod tests {
     use super::*;
     use serde_json::json;
-    use skiff_routing::{Action, Attachment, Match, Pair, Protocol, Rule};
+    use skiff_routing::{Action, Attachment, Match, Pair, Pattern, Protocol, Rule, Subject};
 
     fn listener(host: &str, since: i64) -> Part {
         Part::Listeners(vec![Listener {
@@ -131,12 +140,13 @@ mod tests {
             host: host.into(),
             protocol: Protocol::Http,
             since,
-            secrets: vec![],
+            ..Listener::default()
         }])
     }
 
     fn route(name: &str, since: i64, [listener, host]: [&str; 2], when: Match) -> Part {
-        let attachments = vec![Attachment { port: 80, listener_host: listener.into(), hosts: vec![host.into()] }];
+        let attachments =
+            vec![Attachment { port: 80, listener_host: listener.into(), hosts: vec![host.into()], is_udp: false }];
         let action = Action { source: name.into(), ..Action::default() };
         Part::Route(Route { since, attachments, rules: vec![Rule { matches: vec![when], action }] })
     }
@@ -183,6 +193,36 @@ mod tests {
         check(&routes, "GET x.y.w /p", "exact");
         check(&routes, "GET w / a", "header");
         check(&routes, "GET x.own.w / a", "-");
+    }
+
+    #[test]
+    fn a_pattern_for_the_path_stands_between_exact_paths_and_prefixes() {
+        let fitting = |all: &[(Subject, &str)]| {
+            let patterns = all.iter().map(|(subject, text)| (subject.clone(), Pattern::new(text).unwrap())).collect();
+            Match { patterns, ..Match::default() }
+        };
+        let parts = [
+            route("any", 1, ["", ""], Match::default()),
+            route("prefix", 1, ["", ""], Match { path: "/v1".into(), ..Match::default() }),
+            route("path", 2, ["", ""], fitting(&[(Subject::Path, r"/v\d")])),
+            route("exact", 3, ["", ""], Match { path: "/v2".into(), is_exact: true, ..Match::default() }),
+            route("header", 3, ["", ""], fitting(&[(Subject::Header("a".into()), r"\d")])),
+            route("query", 3, ["", ""], fitting(&[(Subject::Query("q".into()), "a b+")])),
+            route("method", 3, ["", ""], fitting(&[(Subject::Method, "^Get.*")])),
+            route("call", 4, ["", ""], fitting(&[(Subject::Service, r"a\..*$"), (Subject::Method, "Get.*")])),
+            listener("", 0),
+        ];
+        let routes = Routes::new([], &parts);
+        check(&routes, "GET h /v1?x", "path");
+        check(&routes, "GET h /v1/x a", "prefix");
+        check(&routes, "GET h /v2", "exact");
+        check(&routes, "GET h /v33", "any");
+        check(&routes, "GET h /?q=a%20bb a", "header");
+        check(&routes, "GET h /?q=a%20bb", "query");
+        check(&routes, "GET h /?q=c&q=a%20b", "any");
+        check(&routes, "POST h /a.S/GetOne", "call");
+        check(&routes, "POST h /b.S/GetOne", "method");
+        check(&routes, "POST h /a.S/Put", "any");
     }
 
     #[test]

@@ -1,18 +1,20 @@
 //! A site is what one owner serves under a host: a listener of a Gateway, or a host of Ingresses. A request that has come to one never goes on to another.
 //!
-//! Within it the most exact host goes first, then the exact path, the longest prefix, a method, the most headers, the most parameters, and what was added first.
+//! Within it the most exact host goes first, then the exact path, a pattern for the path, the longest prefix, a method, the most headers, the most parameters, and what was added first.
 //! Source: Gateway API reference, `HTTPRouteRule.matches`; an Ingress's rules are the case with nothing but paths.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::Request;
 use percent_encoding::percent_decode_str;
-use skiff_routing::{Action, Match, Pair, Protocol};
+use skiff_routing::{Action, Match, Pair, Pattern, Protocol, Subject};
 
 use crate::hosts::keys;
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Default)]
 pub struct Site {
     /// None for Ingresses, which are served with TLS and without.
     pub protocol: Option<Protocol>,
@@ -21,6 +23,10 @@ pub struct Site {
     pub has_tls: bool,
     /// `NAMESPACE/NAME`, the best first.
     pub secrets: Vec<String>,
+    /// These three are as in [`skiff_routing::Listener`].
+    pub clients: Option<Vec<String>>,
+    pub client_secret: Option<String>,
+    pub addresses: Vec<IpAddr>,
     /// By the keys of hosts.
     pub hosts: BTreeMap<String, Arc<Paths>>,
 }
@@ -31,6 +37,7 @@ pub struct Paths {
     /// The second since which somebody names this host.
     pub since: i64,
     exact: BTreeMap<Arc<str>, Vec<Arc<Choice>>>,
+    patterned: Vec<Arc<Choice>>,
     below: BTreeMap<Arc<str>, Vec<Arc<Choice>>>,
     /// For what no path of any host fits.
     pub default: Option<Arc<Choice>>,
@@ -50,24 +57,48 @@ impl Choice {
         Arc::new(Choice { path, when, action })
     }
 
-    fn rank(&self) -> (bool, usize, usize) {
-        (self.when.last.is_some() || self.when.method.is_some(), self.when.headers.len(), self.when.query.len())
+    fn count(&self, is_meant: impl Fn(&Subject) -> bool) -> usize {
+        self.when.patterns.iter().filter(|(subject, _)| is_meant(subject)).count()
     }
 
-    /// Whether all beside the path holds.
-    fn fits<B>(&self, request: &Request<B>) -> bool {
+    fn rank(&self) -> (bool, bool, usize, usize) {
         let Match { last, method, headers, query, .. } = &self.when;
+        (
+            self.count(|of| *of == Subject::Service) > 0,
+            last.is_some() || method.is_some() || self.count(|of| *of == Subject::Method) > 0,
+            headers.len() + self.count(|of| matches!(of, Subject::Header(_))),
+            query.len() + self.count(|of| matches!(of, Subject::Query(_))),
+        )
+    }
+
+    /// Whether all holds but the path by which it was found.
+    fn fits<B>(&self, request: &Request<B>) -> bool {
+        let Match { last, method, headers, query, patterns, .. } = &self.when;
         let has_header = |one: &Pair| request.headers().get_all(&one.name).iter().any(|value| *value == one.value);
-        let says = |written: &str, word: &str| percent_decode_str(written).eq(word.bytes());
-        let has_parameter = |one: &Pair| {
-            let all = request.uri().query().unwrap_or_default().split('&');
-            let first = all.map(|pair| pair.split_once('=').unwrap_or((pair, ""))).find(|pair| says(pair.0, &one.name));
-            first.is_some_and(|pair| says(pair.1, &one.value))
-        };
+        let has_parameter = |one: &Pair| parameter(request, &one.name).is_some_and(|is| *is == *one.value.as_bytes());
         last.as_deref().is_none_or(|last| request.uri().path().rsplit('/').next() == Some(last))
             && method.as_deref().is_none_or(|method| request.method() == method)
             && headers.iter().all(has_header)
             && query.iter().all(has_parameter)
+            && patterns.iter().all(|(subject, pattern)| has_pattern(request, subject, pattern))
+    }
+}
+
+/// The first of this name, decoded.
+fn parameter<'r, B>(request: &'r Request<B>, name: &str) -> Option<Cow<'r, [u8]>> {
+    let mut all = request.uri().query()?.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    all.find(|pair| percent_decode_str(pair.0).eq(name.bytes())).map(|pair| percent_decode_str(pair.1).into())
+}
+
+fn has_pattern<B>(request: &Request<B>, subject: &Subject, pattern: &Pattern) -> bool {
+    let path = request.uri().path();
+    let call = || path.strip_prefix('/')?.split_once('/');
+    match subject {
+        Subject::Path => pattern.fits(path.as_bytes()),
+        Subject::Service => call().is_some_and(|(service, _)| pattern.fits(service.as_bytes())),
+        Subject::Method => call().is_some_and(|(_, method)| pattern.fits(method.as_bytes())),
+        Subject::Header(name) => request.headers().get_all(name).iter().any(|value| pattern.fits(value.as_bytes())),
+        Subject::Query(name) => parameter(request, name).is_some_and(|value| pattern.fits(&value)),
     }
 }
 
@@ -77,24 +108,39 @@ impl Paths {
     }
 
     pub fn add(&mut self, choice: Arc<Choice>) {
+        let is_patterned = choice.count(|of| matches!(of, Subject::Path | Subject::Service | Subject::Method)) > 0;
         let paths = if choice.when.is_exact { &mut self.exact } else { &mut self.below };
-        let rivals = paths.entry(choice.path.clone()).or_default();
+        let rivals = if is_patterned { &mut self.patterned } else { paths.entry(choice.path.clone()).or_default() };
         rivals.insert(rivals.partition_point(|rival| rival.rank() >= choice.rank()), choice);
     }
 
     fn find<B>(&self, request: &Request<B>) -> Option<&Arc<Choice>> {
         let path = request.uri().path();
         let above = std::iter::successors(Some(path), |path| Some(path.rsplit_once('/')?.0));
-        let rivals = self.exact.get(path).into_iter().chain(above.filter_map(|path| self.below.get(path)));
+        let rivals = self.exact.get(path).into_iter().chain([&self.patterned]);
+        let rivals = rivals.chain(above.filter_map(|path| self.below.get(path)));
         rivals.flatten().find(|choice| choice.fits(request))
     }
 
     pub fn choices(&self) -> impl Iterator<Item = &Arc<Choice>> {
-        self.exact.values().chain(self.below.values()).flatten().chain(&self.default)
+        self.exact.values().chain([&self.patterned]).chain(self.below.values()).flatten().chain(&self.default)
     }
 }
 
 impl Site {
+    /// Whether it is served to who comes to this address of the node.
+    pub fn is_at(&self, local: IpAddr) -> bool {
+        self.addresses.is_empty() || self.addresses.contains(&local.to_canonical())
+    }
+
+    pub fn all_secrets(&self) -> impl Iterator<Item = &String> {
+        self.secrets.iter().chain(&self.client_secret)
+    }
+
+    pub fn actions(&self) -> impl Iterator<Item = &Action> {
+        self.hosts.values().flat_map(|paths| paths.choices()).map(|choice| &*choice.action)
+    }
+
     /// `host` is in lower case and without a port.
     pub fn find<B>(&self, host: &str, request: &Request<B>) -> Option<&Arc<Choice>> {
         let mut hosts = keys(host).filter_map(|key| self.hosts.get(key));

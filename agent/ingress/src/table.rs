@@ -4,17 +4,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use skiff_routing::Target;
+use skiff_routing::{BackendTls, Target};
 
 use crate::certificates::Certificates;
+use crate::connector::Connector;
 use crate::routes::Routes;
+use crate::site::Site;
+use crate::trust::Numbered;
 
 /// What pods are spoken to in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Speaks {
     #[default]
     Http1,
-    /// Without TLS and without asking first.
+    /// Without asking first.
     Http2,
 }
 
@@ -47,6 +50,11 @@ impl Table {
     /// None where there is no such Service, or it has no such port.
     pub fn backend(&self, target: &Target) -> Option<&Arc<Backend>> {
         self.backends.get(target)
+    }
+
+    /// The connector for a route of this site, if the route wants TLS. None where it does and cannot have it: nothing is sent in the clear instead.
+    pub(crate) fn security(&self, site: &Site, tls: Option<&BackendTls>) -> Option<Option<&Arc<Numbered<Connector>>>> {
+        tls.map_or(Some(None), |tls| self.certificates.trust.connector(site, tls).map(Some))
     }
 
     pub fn set_backend(&mut self, target: &Target, backend: Option<Backend>) {

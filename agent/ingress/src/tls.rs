@@ -3,15 +3,16 @@
 use std::io;
 use std::sync::Arc;
 
-use rustls::ServerConfig;
-use rustls::server::{Accepted, Acceptor, ClientHello, ResolvesServerCert};
+use rustls::server::{Accepted, Acceptor, ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use rustls::{ConfigBuilder, ServerConfig, WantsVerifier};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use crate::routes::Entry;
 use crate::table::Table;
+use crate::trust::Verifier;
 
 const HELLO_BYTES_MAX: usize = 64 << 10;
 
@@ -31,13 +32,34 @@ pub fn name(hello: &ClientHello<'_>) -> String {
     hello.server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase()
 }
 
-pub fn config(table: watch::Receiver<Arc<Table>>, entry: Entry) -> Result<Arc<ServerConfig>, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let versions = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let mut config = versions.with_no_client_auth().with_cert_resolver(Arc::new(ByName(table, entry)));
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    config.ticketer = rustls::crypto::ring::Ticketer::new()?;
-    Ok(Arc::new(config))
+/// How the handshakes of one port are answered.
+pub struct Configs {
+    pub http: Arc<ServerConfig>,
+    /// For TLS with anything inside, so no protocol is agreed on.
+    pub opaque: Arc<ServerConfig>,
+    builder: ConfigBuilder<ServerConfig, WantsVerifier>,
+}
+
+impl Configs {
+    pub fn new(table: watch::Receiver<Arc<Table>>, entry: Entry) -> Result<Configs, rustls::Error> {
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+        let mut opaque = builder.clone().with_no_client_auth().with_cert_resolver(Arc::new(ByName(table, entry)));
+        opaque.ticketer = rustls::crypto::ring::Ticketer::new()?;
+        let mut http = opaque.clone();
+        http.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        Ok(Configs { http: Arc::new(http), opaque: Arc::new(opaque), builder })
+    }
+
+    /// For clients that must show a certificate. No session is taken up again: it may have begun before they had to, or under another authority.
+    pub fn demanding(&self, verifier: &Verifier) -> Arc<ServerConfig> {
+        let builder = self.builder.clone().with_client_cert_verifier(verifier.made.clone());
+        let mut config = builder.with_cert_resolver(self.http.cert_resolver.clone());
+        config.alpn_protocols.clone_from(&self.http.alpn_protocols);
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Arc::new(config)
+    }
 }
 
 /// The first message, and all bytes that were read for it.

@@ -342,7 +342,7 @@ async fn draining_answers_what_is_under_way_and_takes_no_more() {
 
 #[tokio::test]
 async fn the_time_of_a_route_is_for_the_whole_answer() {
-    use skiff_routing::{Action, Attachment, Listener, Match, Part, Protocol, Route, Rule, Share, Terms};
+    use skiff_routing::{Action, Attachment, Listener, Match, Part, Route, Rule, Share, Terms};
     let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let world = world(&[pod.local_addr().unwrap()], Speaks::Http1, json!({})).await;
     world.table.send_modify(|table| {
@@ -350,9 +350,8 @@ async fn the_time_of_a_route_is_for_the_whole_answer() {
         let terms = Terms { whole_timeout: Some(Duration::from_secs(2)), ..Terms::default() };
         let rules =
             vec![Rule { matches: vec![Match::default()], action: Action { shares, terms, ..Action::default() } }];
-        let attachments = vec![Attachment { port: 0, listener_host: String::new(), hosts: vec![String::new()] }];
-        let listener = Listener { port: 0, host: String::new(), protocol: Protocol::Http, since: 0, secrets: vec![] };
-        let parts = [Part::Listeners(vec![listener]), Part::Route(Route { since: 0, attachments, rules })];
+        let attachments = vec![Attachment { hosts: vec![String::new()], ..Attachment::default() }];
+        let parts = [Part::Listeners(vec![Listener::default()]), Part::Route(Route { since: 0, attachments, rules })];
         Arc::make_mut(table).routes = Arc::new(Routes::new([], &parts));
     });
     let (mut client, mut asked) = under_way(&world, &pod).await;

@@ -103,6 +103,8 @@ tables! {
     grpc_routes: Document = ("gateway.networking.k8s.io", "grpcroutes"),
     tls_routes: Document = ("gateway.networking.k8s.io", "tlsroutes"),
     tcp_routes: Document = ("gateway.networking.k8s.io", "tcproutes"),
+    udp_routes: Document = ("gateway.networking.k8s.io", "udproutes"),
+    listener_sets: Document = ("gateway.networking.k8s.io", "listenersets"),
     reference_grants: Document = ("gateway.networking.k8s.io", "referencegrants"),
     backend_tls_policies: Document = ("gateway.networking.k8s.io", "backendtlspolicies"),
     autoscalers: HorizontalPodAutoscaler = ("autoscaling", "horizontalpodautoscalers"),

@@ -1,7 +1,7 @@
 //! A Gateway with every kind of listener and route (`gateways.yaml`), from the definitions' coming to their going.
 
 use super::ingresses::{certificate, echo};
-use super::{Outside, acme, apply, begin};
+use super::{Outside, acme, apply, begin, extended};
 use crate::kubectl::Kubectl;
 use crate::local::{Local, text};
 use crate::pods;
@@ -23,8 +23,8 @@ pub fn all(local: &Local) -> anyhow::Result<()> {
     let (kubectl, outside) = (begin(local, "gateways")?, Outside::of(local)?);
     let outcome = served(&kubectl, &outside);
     // Also after a failure: other scenarios want these ports.
-    let kinds = ["gateways", "gatewayclasses", "httproutes", "grpcroutes", "tlsroutes", "tcproutes", "referencegrants"];
-    let kinds = kinds.map(|kind| format!("{kind}.gateway.networking.k8s.io")).join(" ");
+    let kinds = "gateways gatewayclasses listenersets httproutes grpcroutes tlsroutes tcproutes udproutes referencegrants backendtlspolicies";
+    let kinds = kinds.split(' ').map(|kind| format!("{kind}.gateway.networking.k8s.io")).collect::<Vec<_>>().join(" ");
     let removed = kubectl.run(&format!("delete crd {kinds}"));
     let closed =
         outside.will_hear("https://web.example/", &["--connect-to", &format!("::{}:7007", outside.nodes[0])], "(7)");
@@ -74,6 +74,7 @@ fn served(kubectl: &Kubectl<'_>, outside: &Outside) -> anyhow::Result<()> {
     )?;
     kubectl.will_say("get httproute web -o yaml", &["reason: Accepted", "reason: BackendNotFound"])?;
     others(kubectl, outside)?;
+    extended::all(kubectl, outside)?;
     load(outside)?;
     acme::certificates(kubectl, outside)
 }

@@ -2,6 +2,7 @@
 
 mod acme;
 pub mod balancers;
+mod extended;
 pub mod gateways;
 pub mod ingresses;
 

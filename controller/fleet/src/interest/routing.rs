@@ -40,6 +40,7 @@ impl Routing {
     /// Those of listeners: namespace and name.
     pub fn secrets(&self) -> impl Iterator<Item = (&str, &str)> {
         let listeners = self.0.values().flat_map(|part| if let Part::Listeners(all) = part { &all[..] } else { &[] });
-        listeners.flat_map(|listener| &listener.secrets).filter_map(|secret| secret.split_once('/'))
+        let secrets = listeners.flat_map(|listener| listener.secrets.iter().chain(&listener.client_secret));
+        secrets.filter_map(|secret| secret.split_once('/'))
     }
 }

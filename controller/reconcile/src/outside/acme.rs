@@ -9,7 +9,7 @@ use skiff_routing::{Protocol, covers};
 use skiff_view::{Identity, Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// `"true"` on an Ingress or a Gateway asks for its Secrets to be filled, and on a Secret allows it.
+/// `"true"` on an Ingress, a Gateway or a ListenerSet asks for its Secrets to be filled, and on a Secret allows it.
 pub const ANNOTATION: &str = "ingress.skiff.dev/acme";
 
 /// The Secret whose key authorizations nodes give to who asks.
@@ -62,7 +62,7 @@ pub fn wishes(view: &View) -> BTreeMap<Key, Wish> {
         one.metadata.annotations.as_ref().and_then(|notes| notes.get(ANNOTATION)).is_some_and(|said| said == "true")
     });
     let (asking, asks) = (asking.collect::<Vec<_>>(), |object| meta::annotation(object, ANNOTATION) == Some("true"));
-    if asking.is_empty() && !view.gateways.values().any(|one| asks(&one.json)) {
+    if asking.is_empty() && !view.gateways.values().chain(view.listener_sets.values()).any(|one| asks(&one.json)) {
         return all;
     }
     let (gateways, routes) = gateway::judge(view);
@@ -96,16 +96,16 @@ pub fn wishes(view: &View) -> BTreeMap<Key, Wish> {
 
 fn of_gateway(all: &mut BTreeMap<Key, Wish>, gateway: &Gateway<'_>, claims: &[Claim<'_>], has_http: bool) {
     let (by, own) = (&*gateway.object.identity, gateway.object.identity.key.namespace.as_str());
-    let is_unseen = list_at(&gateway.object.json, &["status", "addresses"]).is_empty();
+    let is_unseen = list_at(&gateway.gateway.json, &["status", "addresses"]).is_empty();
     for listener in &gateway.listeners {
-        let Some(served) = listener.served.as_ref().ok().filter(|one| one.protocol == Protocol::Https) else {
+        let Some(served) = listener.served.as_ref().ok().filter(|one| one.protocol.ends_tls()) else {
             continue;
         };
         // A ReferenceGrant allows reading, not writing.
         let secret = &listener.spec["tls"]["certificateRefs"][0];
         let name = if secret["namespace"].as_str().unwrap_or(own) == own { str_at(secret, &["name"]) } else { "" };
         let wish = all.entry(Key::new(own, name)).or_default();
-        wish.add((by, "Gateway"), &served.host, claims);
+        wish.add((by, gateway.kind()), &served.host, claims);
         wish.is_early |= is_unseen && gateway.served().any(|one| one.protocol == Protocol::Http);
         if !has_http {
             wish.refused = Some("the authority asks on port 80; add a listener for HTTP there".into());

@@ -29,14 +29,18 @@ pub fn of_ingresses(view: &View) -> Vec<Claim<'_>> {
 pub fn of_gateways<'a>(gateways: &'a [Gateway<'_>], routes: &'a [Route<'_>]) -> Vec<Claim<'a>> {
     let mut all = Vec::new();
     for (gateway, listener) in gateways.iter().flat_map(|one| one.served().map(move |listener| (one, listener))) {
+        if listener.socket().is_udp {
+            continue;
+        }
         let (by, port) = (&*gateway.object.identity, listener.port);
-        let claim = |host: &'a String, since| Claim { host, since, kind: "Gateway", by, port: Some(port) };
+        let claim = |host: &'a String, since| Claim { host, since, kind: gateway.kind(), by, port: Some(port) };
         if !listener.host.is_empty() {
             all.push(claim(&listener.host, listener.since));
             continue;
         }
         for route in routes.iter().filter_map(|route| route.served.as_ref()) {
-            let here = route.attachments.iter().filter(|at| at.port == port && at.listener_host.is_empty());
+            let here =
+                route.attachments.iter().filter(|at| at.port == port && !at.is_udp && at.listener_host.is_empty());
             all.extend(
                 here.flat_map(|at| &at.hosts)
                     .map(|host| claim(host, if host.is_empty() { listener.since } else { route.since })),

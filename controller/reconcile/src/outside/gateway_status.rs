@@ -1,18 +1,19 @@
-//! The statuses of classes, Gateways and routes. What is accepted and resolved follows from the objects; what is programmed, from what nodes say that they serve.
+//! The statuses of classes, Gateways, ListenerSets, routes and policies. What is accepted and resolved follows from the objects alone.
 
-use super::gateway::{self, CONTROLLER, Fault, GROUP, Gateway, Listener, Route, Verdict, fault};
-use super::{claims, condition, open_nodes, warning};
+use super::gateway::{self, CONTROLLER, GROUP, Gateway, Route, Verdict, policies};
+use super::gateway_conditions::{conditions, said, write};
+use super::{claims, gateway_programmed, warning};
 use crate::action::{Action, Context, Plan};
 use crate::{Controller, Reads};
 use serde_json::{Value, json};
 use skiff_api::ingress;
-use skiff_api::meta::{self, list_at, str_at};
-use skiff_routing::{Protocol, Report, covers};
-use skiff_view::{Change, Document, Key, Pod, Resource, View};
-use std::collections::BTreeSet;
+use skiff_api::meta::list_at;
+use skiff_routing::covers;
+use skiff_view::{Change, Document, Key, View};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Upstream's definition takes no more.
-const ADDRESSES_MAX: usize = 16;
+const ANCESTORS_MAX: usize = 16;
 
 pub(crate) struct Gateways;
 
@@ -29,9 +30,12 @@ impl Controller for Gateways {
             (GROUP, "grpcroutes"),
             (GROUP, "tlsroutes"),
             (GROUP, "tcproutes"),
+            (GROUP, "udproutes"),
+            (GROUP, "listenersets"),
             (GROUP, "referencegrants"),
             (GROUP, "backendtlspolicies"),
             ("networking.k8s.io", "ingresses"),
+            ("", "configmaps"),
             ("", "namespaces"),
             ("", "nodes"),
             ("", "secrets"),
@@ -52,15 +56,18 @@ impl Controller for Gateways {
         let mut plan = Plan::default();
         let (gateways, routes) = gateway::judge(c.view);
         for (object, accepted) in gateway::classes(c.view) {
-            let conditions = conditions(c, object, &object.json["status"], [said("Accepted", &accepted)]);
+            let conditions = conditions(c, object, &object.json["status"], vec![said("Accepted", &accepted)]);
             plan.actions.extend(write(object, json!({"conditions": conditions})));
         }
         if !gateways.is_empty() && !c.liveness.is_partitioned() {
-            let nodes = reports(c);
-            plan.actions.extend(gateways.iter().filter_map(|one| write(one.object, of_gateway(c, one, &nodes))));
+            let nodes = gateway_programmed::reports(c);
+            let status = |one| gateway_programmed::status(c, one, &gateways, &nodes);
+            plan.actions.extend(gateways.iter().filter_map(|one| write(one.object, status(one))));
             plan.actions.extend(shared_hosts(c.view, &gateways, &routes));
         }
         plan.actions.extend(routes.iter().filter_map(|route| write(route.object, of_route(c, route)?)));
+        let policies = c.view.backend_tls_policies.values();
+        plan.actions.extend(policies.filter_map(|policy| write(policy, of_policy(c, policy, &routes)?)));
         plan
     }
 }
@@ -70,152 +77,48 @@ fn all_gateways() -> Key {
     Key::new("", "gateways")
 }
 
-fn write(object: &Document, status: Value) -> Option<Action> {
-    (object.json["status"] != status).then(|| {
-        let mut changed = object.json.clone();
-        changed["status"] = status;
-        // It is the stored one, which upstream's definitions have older than the one that is written to. The API fills that in.
-        changed.as_object_mut().and_then(|fields| fields.shift_remove("apiVersion"));
-        Action::Update {
-            resource: Resource::clone(&object.identity.resource),
-            object: changed,
-            subresource: Some("status"),
-        }
-    })
-}
-
-/// The addresses of the nodes that serve, each with what it says. What comes to a pod's `hostPort` never reaches the proxy.
-fn reports(c: &Context<'_>) -> Vec<(String, Report)> {
-    let serving = open_nodes(c).into_iter().filter(|(_, node)| !ingress::ports(node).is_empty());
-    let reports = serving.filter_map(|(address, node)| {
-        let mut report = Report::read(condition(node, ingress::READY)?.message.as_deref()?);
-        let pods = c.view.pods_on(node.metadata.name.as_deref()?).filter(|(_, pod)| !pod.is_finished());
-        for taken in pods.flat_map(|(_, pod)| host_ports(pod)) {
-            report.ports.retain(|port| i32::from(*port) != taken);
-        }
-        // One that is none would keep every status from being written.
-        Some((address.parse::<std::net::IpAddr>().ok()?.to_string(), report))
-    });
-    reports.collect()
-}
-
-fn host_ports(pod: &Pod) -> impl Iterator<Item = i32> {
-    let ports = pod.spec.containers.iter().flat_map(|container| &container.ports);
-    ports.filter(|port| port.protocol.as_deref().is_none_or(|is| is == "TCP")).filter_map(|port| port.host_port)
-}
-
-fn stated(kind: &str, is: bool, reason: &str, message: &str) -> Value {
-    json!({"type": kind, "status": if is { "True" } else { "False" }, "reason": reason, "message": message})
-}
-
-fn said<T>(kind: &str, verdict: &Verdict<T>) -> Value {
-    match verdict {
-        Ok(_) => stated(kind, true, kind, ""),
-        Err(why) => stated(kind, false, why.reason, &why.message),
-    }
-}
-
-/// These with their times, and those of other types that stood in `before`.
-fn conditions<const N: usize>(c: &Context<'_>, object: &Document, before: &Value, mut own: [Value; N]) -> Vec<Value> {
-    let before = list_at(before, &["conditions"]);
-    for one in &mut own {
-        let same = before.iter().find(|old| old["type"] == one["type"] && old["status"] == one["status"]);
-        one["lastTransitionTime"] =
-            same.map_or_else(|| meta::format_time(c.now).into(), |old| old["lastTransitionTime"].clone());
-        one["observedGeneration"] = meta::generation(&object.json).into();
-    }
-    own.iter().chain(before.iter().filter(|old| own.iter().all(|one| one["type"] != old["type"]))).cloned().collect()
-}
-
-fn of_gateway(c: &Context<'_>, gateway: &Gateway<'_>, nodes: &[(String, Report)]) -> Value {
-    let (before, mut listeners, mut ports) = (&gateway.object.json["status"], Vec::new(), BTreeSet::new());
-    for listener in &gateway.listeners {
-        let name = &listener.spec["name"];
-        let before = list_at(before, &["listeners"]).iter().find(|old| old["name"] == *name).unwrap_or(&Value::Null);
-        let (programmed, resolved) = on_nodes(listener, nodes);
-        let conflicted = match &listener.served {
-            Err(Fault { reason, message }) if reason.ends_with("Conflict") => {
-                stated("Conflicted", true, reason, message)
-            }
-            _ => stated("Conflicted", false, "NoConflicts", ""),
-        };
-        let own = [
-            said("Accepted", &listener.served),
-            said("Programmed", &programmed),
-            said("ResolvedRefs", &resolved),
-            conflicted,
-        ];
-        let kinds: Vec<_> = listener.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind})).collect();
-        let conditions = conditions(c, gateway.object, before, own);
-        listeners.push(json!({"name": name, "supportedKinds": kinds, "attachedRoutes": listener.attached, "conditions": conditions}));
-        ports.extend(programmed);
-    }
-    // One node that claims a port which nobody has must not become the only address by that.
-    let is_usual = |port: &&u16| 2 * nodes.iter().filter(|(_, node)| node.ports.contains(port)).count() > nodes.len();
-    let usual: Vec<_> = ports.iter().filter(is_usual).collect();
-    let whole = nodes.iter().filter(|(_, node)| {
-        ports.iter().any(|port| node.ports.contains(port)) && usual.iter().all(|port| node.ports.contains(port))
-    });
-    let addresses: Vec<_> =
-        whole.take(ADDRESSES_MAX).map(|(ip, _)| json!({"type": "IPAddress", "value": ip})).collect();
-    let refused = gateway.listeners.iter().filter(|one| one.served.is_err());
-    let refused: Vec<_> = refused.map(|one| str_at(one.spec, &["name"])).collect();
-    let has_any = gateway.served().next().is_some();
-    let accepted = match gateway.accepted.is_err() || refused.is_empty() {
-        true => said("Accepted", &gateway.accepted),
-        false => stated("Accepted", has_any, "ListenersNotValid", &format!("not served: {}", refused.join(", "))),
-    };
-    let programmed = match addresses.is_empty() {
-        true => {
-            fault(if has_any { "Pending" } else { "Invalid" }, "no node serves it; see the conditions of its listeners")
-        }
-        false => Ok(()),
-    };
-    let conditions = conditions(c, gateway.object, before, [accepted, said("Programmed", &programmed)]);
-    json!({"addresses": addresses, "conditions": conditions, "listeners": listeners})
-}
-
-/// The port at which a listener is programmed, and whether it is resolved: that a key is not its certificate's, only those find who use it.
-fn on_nodes(listener: &Listener<'_>, nodes: &[(String, Report)]) -> (Verdict<u16>, Verdict) {
-    let Ok(served) = &listener.served else {
-        return (fault("Invalid", "it is not accepted"), listener.resolved.clone());
-    };
-    let is_unusable =
-        |secret: &String| !nodes.is_empty() && nodes.iter().all(|(_, node)| node.unusable.contains(secret));
-    let resolved = match served.secrets.iter().find(|secret| is_unusable(secret)) {
-        Some(secret) => {
-            fault("InvalidCertificateRef", format!("the Secret {secret} has no certificate with its own key"))
-        }
-        None => listener.resolved.clone(),
-    };
-    let programmed = if served.protocol == Protocol::Https && served.secrets.iter().all(is_unusable) {
-        fault("Invalid", "it has no certificate")
-    } else if nodes.iter().any(|(_, node)| node.ports.contains(&served.port)) {
-        Ok(served.port)
-    } else {
-        fault(
-            "Pending",
-            format!(
-                "no node serves port {}; see the Nodes' condition {}, and pods with this hostPort",
-                served.port,
-                ingress::READY
-            ),
-        )
-    };
-    (programmed, resolved)
-}
-
-/// None where there is nothing to say or to take back. What other controllers say stays.
-fn of_route(c: &Context<'_>, route: &Route<'_>) -> Option<Value> {
-    let before = list_at(&route.object.json, &["status", "parents"]).iter();
+/// What a status says for each of those above its object, in its list `field`: `own` has our reference to each with its verdicts. What other controllers say stays.
+/// None where there is nothing to say or to take back.
+fn under(
+    c: &Context<'_>,
+    object: &Document,
+    [field, reference]: [&str; 2],
+    own: Vec<(Value, [Verdict; 2])>,
+) -> Option<Value> {
+    let before = list_at(&object.json["status"], &[field]).iter();
     let (had, others): (Vec<_>, Vec<_>) = before.partition(|one| one["controllerName"] == CONTROLLER);
-    let has = route.parents.iter().map(|(parent, accepted)| {
-        let before = had.iter().copied().find(|old| old["parentRef"] == **parent).unwrap_or(&Value::Null);
-        let own = [said("Accepted", accepted), said("ResolvedRefs", &route.resolved)];
-        json!({"parentRef": parent, "controllerName": CONTROLLER, "conditions": conditions(c, route.object, before, own)})
+    let has = own.iter().map(|(above, [accepted, resolved])| {
+        let before = had.iter().copied().find(|old| old[reference] == *above).unwrap_or(&Value::Null);
+        let own = vec![said("Accepted", accepted), said("ResolvedRefs", resolved)];
+        json!({reference: above, "controllerName": CONTROLLER, "conditions": conditions(c, object, before, own)})
     });
-    let has: Vec<_> = has.collect();
-    has.iter().ne(had).then(|| json!({"parents": others.into_iter().chain(&has).collect::<Vec<_>>()}))
+    let room = if field == "ancestors" { ANCESTORS_MAX.saturating_sub(others.len()) } else { usize::MAX };
+    let has: Vec<_> = has.take(room).collect();
+    has.iter().ne(had).then(|| json!({field: others.into_iter().chain(&has).collect::<Vec<_>>()}))
+}
+
+fn of_route(c: &Context<'_>, route: &Route<'_>) -> Option<Value> {
+    let own = route.parents.iter().map(|(parent, is)| ((*parent).clone(), [is.clone(), route.resolved.clone()]));
+    under(c, route.object, ["parents", "parentRef"], own.collect())
+}
+
+/// A policy has something to say for each Gateway that has a route to one of its Services.
+fn of_policy(c: &Context<'_>, policy: &Document, routes: &[Route<'_>]) -> Option<Value> {
+    let (mut ancestors, mut resolved) = (BTreeMap::<&Key, Verdict>::new(), Ok(()));
+    let is_valid = policies::demands(c.view, policy, &mut resolved).map(drop);
+    for (service, section) in policies::targets(policy) {
+        let holds = policies::holds(c.view, policy, &service, section);
+        for gateway in routes.iter().filter(|route| route.services.contains(&service)).flat_map(|route| &route.gateways)
+        {
+            let accepted = ancestors.entry(gateway).or_insert(Ok(()));
+            *accepted = accepted.clone().and(holds.clone());
+        }
+    }
+    let own = ancestors.into_iter().map(|(key, holds)| {
+        let gateway = json!({"group": GROUP, "kind": "Gateway", "namespace": key.namespace, "name": key.name});
+        (gateway, [holds.and(is_valid.clone()), resolved.clone()])
+    });
+    under(c, policy, ["ancestors", "ancestorRef"], own.collect())
 }
 
 /// Tells the younger of an Ingress and a Gateway that name the same host on the same port.

@@ -15,29 +15,29 @@ fn store(world: &mut World, plural: &str, object: &Value) {
     world.view.apply(&Resource::new(GROUP, "v1", plural), &key, Some(object.to_string().as_bytes())).unwrap();
 }
 
-fn put(world: &mut World, plural: &str, key: &str, second: u8, spec: Value) {
+pub fn put(world: &mut World, plural: &str, key: &str, second: u8, spec: Value) {
     let ((namespace, name), made) = (key.split_once('/').unwrap(), format!("1970-01-01T00:00:{second:02}Z"));
     let metadata = json!({"namespace": namespace, "name": name, "uid": key, "creationTimestamp": made,
         "annotations": {acme::ANNOTATION: "true"}});
     store(world, plural, &json!({"apiVersion": format!("{GROUP}/v1beta1"), "metadata": metadata, "spec": spec}));
 }
 
-fn gateway(world: &mut World, key: &str, second: u8, listeners: &[Value]) {
+pub fn gateway(world: &mut World, key: &str, second: u8, listeners: &[Value]) {
     put(world, "gateways", key, second, json!({"gatewayClassName": "c", "listeners": listeners}));
 }
 
-fn listener(more: Value) -> Value {
+pub fn listener(more: Value) -> Value {
     let mut listener = json!({"name": "l", "port": 80, "protocol": "HTTP"});
     merge(&mut listener, more);
     listener
 }
 
-fn https(secret: Value) -> Value {
+pub fn https(secret: Value) -> Value {
     json!({"port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [secret]}})
 }
 
-fn world() -> World {
-    let message = "Gateways are served on 80, 443; no usable certificate is in d/unfit";
+pub fn world() -> World {
+    let message = "Gateways are served on 80, 80/UDP, 443; no usable certificate is in d/unfit";
     let conditions =
         json!([{"type": "Ready", "status": "True"}, {"type": "IngressReady", "status": "True", "message": message}]);
     let pem = skiff_api::base64::encode(b"CERTIFICATE----- KEY-----");
@@ -60,7 +60,7 @@ fn world() -> World {
 }
 
 /// Carries the plan out, which must leave nothing to do; the statuses that were written, by name.
-fn statuses(world: &mut World) -> Value {
+pub fn statuses(world: &mut World) -> Value {
     let mut all = json!({});
     for action in world.plan(&Gateways, "gateways").actions {
         if let Action::Update { resource, object, .. } = action {
@@ -74,7 +74,7 @@ fn statuses(world: &mut World) -> Value {
 }
 
 /// The reasons of what is not well.
-fn faults(status: &Value) -> String {
+pub fn faults(status: &Value) -> String {
     let all = status["conditions"].as_array().unwrap().iter();
     let odd = all.filter(|one| one["reason"] != one["type"] && one["type"] != "Conflicted");
     odd.map(|one| str_at(one, &["reason"])).collect::<Vec<_>>().join(" ")
@@ -88,7 +88,8 @@ fn a_listener_is_programmed_when_a_node_serves_it() {
         let status = statuses(&mut world)["g"].take();
         assert_eq!(faults(&status["listeners"][0]), expect, "{more}");
         let is_served = matches!(expect, "" | "InvalidRouteKinds");
-        assert_eq!((list_at(&status, &["addresses"]).len(), faults(&status).is_empty()), (is_served.into(), is_served));
+        let found = (list_at(&status, &["addresses"]).len(), faults(&status).is_empty());
+        assert_eq!(found, (is_served.into(), expect.is_empty()), "{more}");
         let told = format!("{:?}", parts(&world.view));
         assert!(!told.contains("e/tls") && !told.contains("password"), "{told}");
         assert!(!expect.starts_with("Port") || !told.contains("port"), "{told}");
@@ -99,7 +100,15 @@ fn a_listener_is_programmed_when_a_node_serves_it() {
         check(json!({"port": port}), "PortUnavailable Invalid");
     }
     check(json!({"port": 65558}), "UnsupportedValue Invalid");
-    check(json!({"protocol": "UDP"}), "UnsupportedProtocol Invalid");
+    check(json!({"protocol": "SCTP"}), "UnsupportedProtocol Invalid");
+    check(json!({"protocol": "UDP"}), "");
+    for (port, expect) in
+        [(443, "Pending"), (22, "Pending"), (53, "PortUnavailable Invalid"), (4789, "PortUnavailable Invalid")]
+    {
+        check(json!({"protocol": "UDP", "port": port}), expect);
+    }
+    check(json!({"protocol": "TLS", "tls": {"certificateRefs": [{"name": "tls"}]}}), "");
+    check(json!({"protocol": "TLS", "tls": {"certificateRefs": [{"name": "gone"}]}}), "Invalid InvalidCertificateRef");
     check(json!({"protocol": "TLS", "tls": {"mode": "Terminate"}}), "UnsupportedValue Invalid");
     check(json!({"allowedRoutes": {"kinds": [{"kind": "TCPRoute"}]}}), "InvalidRouteKinds");
     check(https(json!({"name": "tls"})), "");
@@ -113,19 +122,24 @@ fn a_listener_is_programmed_when_a_node_serves_it() {
 
 #[test]
 fn what_a_gateway_cannot_have_is_refused() {
-    for (field, expect) in [("addresses", "UnsupportedAddress Invalid"), ("tls", "Invalid Invalid")] {
+    let check = |field: &str, value: Value, expect: &str, addresses: usize| {
         let mut world = world();
-        put(
-            &mut world,
-            "gateways",
-            "d/g",
-            0,
-            json!({"gatewayClassName": "c", "listeners": [listener(json!({}))], field: [{}]}),
-        );
+        let spec = json!({"gatewayClassName": "c", "listeners": [listener(json!({}))], field: value});
+        put(&mut world, "gateways", "d/g", 0, spec);
         put(&mut world, "gateways", "d/anothers", 0, json!({"gatewayClassName": "other"}));
         let all = statuses(&mut world);
-        assert_eq!((&*faults(&all["g"]), all.get("anothers")), (expect, None));
-    }
+        let found = (&*faults(&all["g"]), list_at(&all["g"], &["addresses"]).len(), all.get("anothers"));
+        assert_eq!(found, (expect, addresses, None), "{value}");
+    };
+    let (own, other) = (json!({"value": "192.0.2.1"}), json!({"value": "192.0.2.99"}));
+    check("addresses", json!([own]), "", 1);
+    check("addresses", json!([{"type": "IPAddress"}]), "", 1);
+    check("addresses", json!([other]), "AddressNotUsable", 0);
+    check("addresses", json!([own, other]), "AddressNotUsable", 1);
+    check("addresses", json!([{"value": "a.x"}]), "Invalid Invalid", 0);
+    check("addresses", json!([{"type": "Hostname", "value": "a.x"}]), "UnsupportedAddress Invalid", 0);
+    check("tls", json!({"later": {}}), "Invalid Invalid", 0);
+    check("defaultScope", json!("All"), "Invalid Invalid", 0);
 }
 
 #[test]
@@ -157,7 +171,7 @@ fn the_older_gateway_keeps_its_hosts_and_its_port() {
 }
 
 /// What is said of a route of the namespace `e` at a Gateway of `d`, and what nodes are told of it.
-fn route(mut world: World, more: Value, mut spec: Value) -> (String, Option<skiff_routing::Route>) {
+pub fn route(mut world: World, more: Value, mut spec: Value) -> (String, Option<skiff_routing::Route>) {
     let mut open = json!({"allowedRoutes": {"namespaces": {"from": "All"}}});
     merge(&mut open, more);
     gateway(&mut world, "d/g", 0, &[listener(open)]);
@@ -213,7 +227,28 @@ fn a_rule_is_done_or_refused() {
     check(json!({"filters": [{"type": "ExtensionRef"}]}), "InvalidKind");
     check(json!({"filters": [{"type": "RequestMirror"}]}), "UnsupportedValue");
     check(json!({"retry": {}}), "UnsupportedValue");
-    check(json!({"matches": [{"headers": [{"type": "RegularExpression"}]}]}), "UnsupportedValue");
+    check(json!({"sessionPersistence": {}}), "UnsupportedValue");
+    let pattern = |text: &str| json!({"type": "RegularExpression", "name": "n", "value": text, "method": text});
+    for (text, expect) in [("/a+", ""), ("(", "UnsupportedValue"), ("a{9999}", "UnsupportedValue")] {
+        for when in [
+            json!({"path": pattern(text)}),
+            json!({"method": pattern(text)}),
+            json!({"headers": [pattern(text)]}),
+            json!({"queryParams": [pattern(text)]}),
+        ] {
+            check(json!({"matches": [when]}), expect);
+        }
+    }
+    check(json!({"matches": vec![json!({"path": pattern("a")}); 65]}), "UnsupportedValue");
+    let rewrite = json!({"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/"}}});
+    check(json!({"matches": [{"path": pattern("a")}], "filters": [rewrite]}), "UnsupportedValue");
+    let cors = |cors: Value| json!({"filters": [{"type": "CORS", "cors": cors}]});
+    check(cors(json!({"allowOrigins": ["*", "https://*.a.x:1"], "allowMethods": ["*"]})), "");
+    for odd in
+        [json!({"allowOrigins": ["a.x"]}), json!({"allowOrigins": ["http://a*.x"]}), json!({"allowHeaders": ["a\nb"]})]
+    {
+        check(cors(odd), "UnsupportedValue");
+    }
     for (name, value) in [("Content-Length", "0"), ("a", "b\r\nc: d")] {
         let set = json!({"set": [{"name": name, "value": value}]});
         check(
@@ -284,11 +319,87 @@ fn a_node_speaks_for_its_own_address_only() {
 }
 
 #[test]
-fn who_wants_tls_is_not_spoken_to_without() {
-    let mut world = world();
-    put(&mut world, "backendtlspolicies", "e/p", 0, json!({"targetRefs": [{"kind": "Service", "name": "web"}]}));
-    let spec = json!({"rules": [{"backendRefs": [{"name": "web", "port": 80}]}]});
-    assert_eq!(route(world, json!({}), spec).0, "UnsupportedProtocol");
+fn a_mirror_that_is_not_to_be_had_is_left_out() {
+    let check = |more: Value, expect: &str| {
+        let mut mirror = json!({"backendRef": {"name": "web", "port": 80}});
+        merge(&mut mirror, more);
+        let filter = json!({"type": "RequestMirror", "requestMirror": mirror});
+        let rule = json!({"backendRefs": [{"name": "web", "port": 80}], "filters": [filter, filter]});
+        let (faults, told) = route(world(), json!({}), json!({"rules": [rule]}));
+        let actions = || told.iter().map(|told| &told.rules[0].action);
+        let mirrors = actions().flat_map(|action| &action.filters.mirrors);
+        let mirrors: Vec<_> = mirrors.map(|one| format!("{}/{}", one.numerator, one.denominator)).collect();
+        assert_eq!(faults + &mirrors.join(" "), expect, "{mirror}");
+        assert!(actions().all(|action| action.shares[0].target.is_some()));
+    };
+    check(json!({}), "100/100 100/100");
+    check(json!({"percent": 0}), "0/100 0/100");
+    check(json!({"fraction": {"numerator": 1, "denominator": 3}}), "1/3 1/3");
+    check(json!({"fraction": {"numerator": 101}}), "UnsupportedValue");
+    check(json!({"fraction": {"numerator": 0, "denominator": 0}}), "UnsupportedValue");
+    check(json!({"fraction": {"numerator": 1}, "percent": 1}), "UnsupportedValue");
+    check(json!({"backendRef": {"name": "gone"}}), "BackendNotFound");
+    check(json!({"backendRef": {"namespace": "d"}}), "RefNotPermitted");
+}
+
+#[test]
+fn udp_has_ports_of_its_own() {
+    let check = |service: &str, expect: &str| {
+        let mut world = world();
+        world.put(object("v1", "Service", "dns", json!({"spec": {"ports": [{"port": 80, "protocol": "UDP"}]}})));
+        gateway(&mut world, "d/g", 0, &[json!({}), json!({"name": "u", "protocol": "UDP"})].map(listener));
+        let rules = json!([{"backendRefs": [{"name": service, "port": 80}]}]);
+        put(&mut world, "udproutes", "d/r", 0, json!({"parentRefs": [{"name": "g"}], "rules": rules}));
+        let all = statuses(&mut world);
+        assert_eq!([faults(&all["g"]), faults(&all["r"]["parents"][0])], ["", expect]);
+        assert_eq!([0, 1].map(|at| all["g"]["listeners"][at]["attachedRoutes"].clone()), [0, 1]);
+        assert_eq!(format!("{:?}", parts(&world.view)).contains("Udp(80)"), expect.is_empty());
+    };
+    check("dns", "");
+    check("web", "BackendNotFound");
+}
+
+#[test]
+fn a_listener_set_adds_to_a_gateway_that_allows_it() {
+    let check = |from: Value, more: Value, expect: [&str; 3]| {
+        let mut world = world();
+        let allowed = json!({"namespaces": {"from": from, "selector": {"matchLabels": {"team": "e"}}}});
+        let own = [listener(json!({"hostname": "*.x"}))];
+        put(
+            &mut world,
+            "gateways",
+            "d/g",
+            1,
+            json!({"gatewayClassName": "c", "allowedListeners": allowed, "listeners": own}),
+        );
+        gateway(&mut world, "f/other", 2, &[listener(json!({"hostname": "a.y"}))]);
+        let set = |more: Value| json!({"parentRef": {"name": "g", "namespace": "d"}, "listeners": [listener(more)]});
+        put(&mut world, "listenersets", "e/s", 3, set(more.clone()));
+        // Older than its parent, it still comes after it.
+        put(&mut world, "listenersets", "e/early", 0, set(json!({"hostname": "*.x"})));
+        put(&mut world, "httproutes", "e/r", 0, json!({"parentRefs": [{"kind": "ListenerSet", "name": "s"}]}));
+        let from = json!({"group": GROUP, "kind": "Gateway", "namespace": "e"});
+        put(&mut world, "referencegrants", "d/a", 0, json!({"from": [from], "to": [{"kind": "Secret"}]}));
+        let all = statuses(&mut world);
+        let found = [&all["s"], &all["s"]["listeners"][0], &all["r"]["parents"][0]].map(faults);
+        assert_eq!(found, expect, "{allowed} {more}");
+        assert_eq!([faults(&all["g"]), faults(&all["other"])], ["", ""]);
+        assert_eq!(all["g"]["attachedListenerSets"], u8::from(expect[2].is_empty()));
+    };
+    let host = |host: &str| json!({"hostname": host});
+    let refused = ["NotAllowed NotAllowed", "UnsupportedValue Invalid", "NoMatchingParent"];
+    for (from, expect) in [(json!(null), refused), (json!("Same"), refused), (json!("Selector"), [""; 3])] {
+        check(from, host("a.x"), expect);
+    }
+    for taken in ["*.x", "a.y"] {
+        check(
+            json!("All"),
+            host(taken),
+            ["ListenersNotValid ListenersNotValid", "HostnameConflict Invalid", "NoMatchingParent"],
+        );
+    }
+    check(json!("All"), https(json!({"name": "tls"})), [""; 3]);
+    check(json!("All"), https(json!({"name": "tls", "namespace": "d"})), ["Pending", "Invalid RefNotPermitted", ""]);
 }
 
 #[test]

@@ -7,9 +7,13 @@ pub mod acme;
 mod balancers;
 mod claims;
 pub mod gateway;
+mod gateway_conditions;
+mod gateway_programmed;
 mod gateway_status;
 #[cfg(test)]
 mod gateway_tests;
+#[cfg(test)]
+mod gateway_tls_tests;
 mod ingresses;
 mod pools;
 mod ports;

@@ -4,6 +4,7 @@
 
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service};
 use skiff_api::ingress;
+use skiff_routing::Socket;
 use skiff_view::{Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,6 +16,14 @@ const RESERVED: [(&str, i32, &str); 5] = [
     ("TCP", 6445, "the layers that nodes give each other"),
     ("UDP", 4789, "the pod network"),
     ("UDP", 8472, "pod networks"),
+];
+/// A Gateway's socket for all addresses would be in their way, or get what is meant for them: monitors bring their tokens to 10250.
+const NOT_FOR_GATEWAYS: [(&str, i32, &str); 5] = [
+    ("TCP", 53, "the nodes' DNS"),
+    ("UDP", 53, "the nodes' DNS"),
+    ("TCP", 10250, "what is asked of kubelets"),
+    ("UDP", 4, "the nodes' probes of each other"),
+    ("UDP", 51830, "the encrypted pod network"),
 ];
 /// Where node ports are.
 const NODE_PORTS: std::ops::RangeInclusive<i32> = 30000..=32767;
@@ -120,23 +129,19 @@ fn grant<'v>(all: &mut BTreeMap<Port, String>, (key, service): (&'v Key, &'v Arc
     (key, service, take(all, &wanted, &format!("the Service {key}")))
 }
 
-/// Says of a port of TCP who keeps Gateways from having it.
-pub fn withheld(view: &View) -> impl Fn(u16) -> Option<Taken> {
+/// Says of a port who keeps Gateways from having it.
+pub fn withheld(view: &View) -> impl Fn(Socket) -> Option<Taken> {
     let mut all = reserved(view);
-    // A socket for all addresses would be in the way of the first; to the second, monitors bring their tokens.
-    all.extend(
-        [(53, "the nodes' DNS"), (10250, "what is asked of kubelets")]
-            .map(|(port, by)| (("TCP".into(), port), by.into())),
-    );
+    all.extend(NOT_FOR_GATEWAYS.map(|(protocol, port, by)| ((protocol.into(), port), by.into())));
     for (key, service) in view.services.iter().filter(|(_, service)| is_balanced(service)) {
         let had = given(service).first().into_iter().flat_map(|place| place.ports.iter().flatten());
         all.extend(had.map(|one| ((one.protocol.clone(), one.port), format!("the Service {key}"))));
     }
-    move |port| owner(&all, &("TCP".into(), port.into()))
+    move |one| owner(&all, &(one.protocol().into(), one.port.into()))
 }
 
 /// Who has which port, as the view shows it, beside those that `gateways` have.
-pub fn grants(view: &View, gateways: BTreeSet<u16>) -> Grants<'_> {
+pub fn grants(view: &View, gateways: BTreeSet<Socket>) -> Grants<'_> {
     let mut all = reserved(view);
     let mut services: Vec<_> = view.services.iter().filter(|(_, service)| is_balanced(service)).collect();
     let made = |service: &Service| service.metadata.creation_timestamp.as_ref().map(|at| at.0);
@@ -146,7 +151,7 @@ pub fn grants(view: &View, gateways: BTreeSet<u16>) -> Grants<'_> {
     // The Ingresses come after those Services that have their ports, and before those that want some.
     let ingresses = ports_of_ingresses(view).and_then(|ports| take(&mut all, &ports, "the cluster's Ingresses").err());
     if !waiting.is_empty() {
-        let gateways = gateways.into_iter().map(|port| (("TCP".into(), port.into()), "a Gateway".into()));
+        let gateways = gateways.into_iter().map(|one| ((one.protocol().into(), one.port.into()), "a Gateway".into()));
         for (port, by) in gateways.chain(ports_of_pods(view)) {
             all.entry(port).or_insert(by);
         }

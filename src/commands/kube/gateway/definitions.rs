@@ -4,6 +4,7 @@ use serde_json::{Map, Value, json};
 use skiff_reconcile::gateway::GROUP;
 
 const LABEL: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
+const METHODS: &str = "GET HEAD POST PUT DELETE CONNECT OPTIONS TRACE PATCH";
 
 /// A `!` behind a field's name: it is required.
 fn object(fields: &[(&str, Value)]) -> Value {
@@ -58,13 +59,7 @@ fn reference(group: &str, kind: &str, more: &[(&str, Value)]) -> Value {
     object(&[&own, more].concat())
 }
 
-fn gateway() -> Value {
-    let certificates = list(64, reference("", "Secret", &[]));
-    let tls = object(&[
-        ("mode", or(one_of("Terminate Passthrough"), "Terminate")),
-        ("certificateRefs", certificates),
-        ("options", any()),
-    ]);
+fn namespaces(from: &str, default: &str) -> Value {
     let demand = object(&[
         ("key!", text(317)),
         ("operator!", one_of("In NotIn Exists DoesNotExist")),
@@ -72,9 +67,18 @@ fn gateway() -> Value {
     ]);
     let labels = json!({"type": "object", "additionalProperties": name()});
     let selector = object(&[("matchLabels", labels), ("matchExpressions", list(64, demand))]);
-    let namespaces = object(&[("from", or(one_of("All Selector Same"), "Same")), ("selector", selector)]);
+    or(object(&[("from", or(one_of(from), default)), ("selector", selector)]), json!({"from": default}))
+}
+
+fn listeners() -> Value {
+    let certificates = list(64, reference("", "Secret", &[]));
+    let tls = object(&[
+        ("mode", or(one_of("Terminate Passthrough"), "Terminate")),
+        ("certificateRefs", certificates),
+        ("options", any()),
+    ]);
     let kinds = list(8, object(&[("group", or(name(), GROUP)), ("kind!", name())]));
-    let allowed = object(&[("namespaces", or(namespaces, json!({"from": "Same"}))), ("kinds", kinds)]);
+    let allowed = object(&[("namespaces", namespaces("All Selector Same", "Same")), ("kinds", kinds)]);
     let listener = object(&[
         ("name!", host(false)),
         ("hostname", host(true)),
@@ -83,13 +87,65 @@ fn gateway() -> Value {
         ("tls", tls),
         ("allowedRoutes", or(allowed, json!({"namespaces": {"from": "Same"}}))),
     ]);
+    with(by_name(64, listener), "minItems", 1)
+}
+
+fn gateway() -> Value {
+    let validation = object(&[
+        ("caCertificateRefs!", with(list(8, reference("", "ConfigMap", &[])), "minItems", 1)),
+        ("mode", or(one_of("AllowValidOnly AllowInsecureFallback"), "AllowValidOnly")),
+    ]);
+    let clients = object(&[("validation", validation)]);
+    let by_port = with(
+        by_name(64, object(&[("port!", port()), ("tls!", clients.clone())])),
+        "x-kubernetes-list-map-keys",
+        ["port"],
+    );
+    let backend = object(&[("clientCertificateRef", reference("", "Secret", &[]))]);
+    let tls = object(&[("backend", backend), ("frontend", object(&[("default!", clients), ("perPort", by_port)]))]);
     object(&[
         ("gatewayClassName!", name()),
-        ("listeners!", with(by_name(64, listener), "minItems", 1)),
-        ("addresses", list(16, any())),
+        ("listeners!", listeners()),
+        ("addresses", list(16, object(&[("type", or(name(), "IPAddress")), ("value", name())]))),
         ("infrastructure", any()),
-        ("allowedListeners", any()),
-        ("tls", any()),
+        ("allowedListeners", object(&[("namespaces", namespaces("All Selector Same None", "None"))])),
+        ("tls", tls),
+    ])
+}
+
+fn tls_policy() -> Value {
+    let local = [("group!", name()), ("kind!", name()), ("name!", name())];
+    let target = object(&[&local[..], &[("sectionName", name())]].concat());
+    let other_name = object(&[("type!", one_of("Hostname URI")), ("hostname", host(true)), ("uri", name())]);
+    let validation = object(&[
+        ("caCertificateRefs", list(8, object(&local))),
+        ("wellKnownCACertificates", name()),
+        ("hostname!", host(false)),
+        ("subjectAltNames", list(5, other_name)),
+    ]);
+    object(&[("targetRefs!", with(list(16, target), "minItems", 1)), ("validation!", validation), ("options", any())])
+}
+
+fn at_least(least: u32) -> Value {
+    json!({"type": "integer", "format": "int32", "minimum": least})
+}
+
+fn mirror() -> Value {
+    object(&[
+        ("backendRef!", reference("", "Service", &[("port", port())])),
+        ("percent", with(at_least(0), "maximum", 100)),
+        ("fraction", object(&[("numerator!", at_least(0)), ("denominator", or(at_least(1), 100))])),
+    ])
+}
+
+fn cors() -> Value {
+    object(&[
+        ("allowOrigins", list(64, name())),
+        ("allowCredentials", json!({"type": "boolean"})),
+        ("allowMethods", list(9, one_of(&format!("{METHODS} *")))),
+        ("allowHeaders", list(64, text(256))),
+        ("exposeHeaders", list(64, text(256))),
+        ("maxAge", or(at_least(1), 5)),
     ])
 }
 
@@ -98,7 +154,7 @@ fn filters(is_http: bool) -> Value {
     let edits = object(&[("set", pairs.clone()), ("add", pairs), ("remove", list(16, text(256)))]);
     let mut fields =
         vec![("type!", name()), ("requestHeaderModifier", edits.clone()), ("responseHeaderModifier", edits)];
-    fields.extend(["requestMirror", "extensionRef"].map(|field| (field, any())));
+    fields.extend([("requestMirror", mirror()), ("extensionRef", any())]);
     if is_http {
         let how = one_of("ReplaceFullPath ReplacePrefixMatch");
         let path = object(&[("type!", how), ("replaceFullPath", text(1024)), ("replacePrefixMatch", text(1024))]);
@@ -110,7 +166,7 @@ fn filters(is_http: bool) -> Value {
             ("port", port()),
             ("statusCode", status),
         ];
-        fields.extend([("requestRedirect", object(&to)), ("urlRewrite", object(&to[..2])), ("cors", any())]);
+        fields.extend([("requestRedirect", object(&to)), ("urlRewrite", object(&to[..2])), ("cors", cors())]);
     }
     list(16, object(&fields))
 }
@@ -137,7 +193,7 @@ fn http_rules() -> Value {
         ("type", or(one_of("Exact PathPrefix RegularExpression"), "PathPrefix")),
         ("value", or(text(1024), "/")),
     ]);
-    let method = one_of("GET HEAD POST PUT DELETE CONNECT OPTIONS TRACE PATCH");
+    let method = one_of(METHODS);
     let when = object(&[
         ("path", or(path, root.clone())),
         ("method", method),
@@ -192,7 +248,7 @@ fn definition(
     })
 }
 
-pub fn all() -> [Value; 7] {
+pub fn all() -> [Value; 10] {
     let fixed = with(
         name(),
         "x-kubernetes-validations",
@@ -205,6 +261,7 @@ pub fn all() -> [Value; 7] {
         [("Controller", ".spec.controllerName"), ("Accepted", r#".status.conditions[?(@.type=="Accepted")].status"#)];
     let programmed = ("Programmed", r#".status.conditions[?(@.type=="Programmed")].status"#);
     let of_gateway = [("Class", ".spec.gatewayClassName"), ("Address", ".status.addresses[*].value"), programmed];
+    let set = object(&[("parentRef!", reference(GROUP, "Gateway", &[])), ("listeners!", listeners())]);
     let (hosts, beta) = ([("Hostnames", ".spec.hostnames")], ["v1beta1"]);
     [
         definition(("GatewayClass", "gatewayclasses", &["gc"]), &beta, class, &of_class),
@@ -213,6 +270,9 @@ pub fn all() -> [Value; 7] {
         definition(("GRPCRoute", "grpcroutes", &[]), &[], route(grpc_rules(), true), &hosts),
         definition(("TLSRoute", "tlsroutes", &[]), &["v1alpha2", "v1alpha3"], route(rules(None, &[]), true), &hosts),
         definition(("TCPRoute", "tcproutes", &[]), &["v1alpha2"], route(rules(None, &[]), false), &[]),
+        definition(("UDPRoute", "udproutes", &[]), &["v1alpha2"], route(rules(None, &[]), false), &[]),
+        definition(("ListenerSet", "listenersets", &["lset"]), &[], set, &[of_class[1], programmed]),
+        definition(("BackendTLSPolicy", "backendtlspolicies", &["btlspolicy"]), &["v1alpha3"], tls_policy(), &[]),
         definition(("ReferenceGrant", "referencegrants", &["refgrant"]), &beta, grant, &[]),
     ]
 }

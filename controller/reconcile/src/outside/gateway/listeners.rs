@@ -1,24 +1,29 @@
 //! Which listeners are served. All Gateways are at the nodes' addresses, so their listeners must differ as those of one Gateway must.
 //!
-//! Within a Gateway nobody wins a conflict, as the reference demands. Between Gateways the older does, and no other namespace gets a host that its listener stands for.
+//! Within a Gateway nobody wins a conflict, as the reference demands. Between Gateways the older does, and no other namespace gets a host that its listener stands for,
+//! but for the ListenerSets that the Gateway allows.
 
-use super::super::ports::{Taken, withheld};
+use super::super::ports::Taken;
 use super::references::Referrer;
-use super::verdict::{CONTROLLER, GROUP, Verdict, fault, read, since, unsupported};
+use super::settings::{Clients, Settings};
+use super::verdict::{Fault, GROUP, Verdict, fault, read, since, unsupported};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use skiff_api::meta::{list_at, str_at};
-use skiff_api::requirement::{Labels, Selector};
-use skiff_routing::{self as routing, Protocol, covers};
-use skiff_view::{Document, Key, View};
+use skiff_routing::{self as routing, Protocol, Socket, covers};
+use skiff_view::{Document, View};
 use std::collections::BTreeMap;
 
 /// Each is a socket on every node.
 const PORTS_MAX: usize = 256;
 
+/// A Gateway, or a ListenerSet.
 pub struct Gateway<'v> {
     pub object: &'v Document,
+    /// The same, or the parent of a ListenerSet.
+    pub gateway: &'v Document,
     pub accepted: Verdict,
+    pub settings: Settings,
     pub listeners: Vec<Listener<'v>>,
 }
 
@@ -26,6 +31,8 @@ pub struct Listener<'v> {
     pub spec: &'v Value,
     /// One without a certificate is served too, and gives no handshake: its host must not fall to another.
     pub served: Verdict<routing::Listener>,
+    /// Why no client is let in, though it is served for the same reason.
+    closed: Option<Fault>,
     pub resolved: Verdict,
     /// Of routes that may attach, and how many have.
     pub kinds: Vec<&'static str>,
@@ -40,97 +47,66 @@ struct Tls {
     options: Map<String, Value>,
 }
 
-impl Gateway<'_> {
+impl<'v> Gateway<'v> {
+    /// Still without its listeners.
+    pub fn new(object: &'v Document, gateway: &'v Document, settings: Verdict<Settings>) -> Gateway<'v> {
+        let accepted = settings.as_ref().map(drop).map_err(Fault::clone);
+        Gateway { object, gateway, accepted, settings: settings.unwrap_or_default(), listeners: Vec::new() }
+    }
+
+    pub fn is_set(&self) -> bool {
+        !std::ptr::eq(self.object, self.gateway)
+    }
+
+    pub fn kind(&self) -> &'static str {
+        if self.is_set() { "ListenerSet" } else { "Gateway" }
+    }
+
+    /// The second from which its claims count.
+    pub fn since(&self) -> i64 {
+        since(self.object).max(since(self.gateway))
+    }
+
     pub fn served(&self) -> impl Iterator<Item = &routing::Listener> {
         self.listeners.iter().filter_map(|listener| listener.served.as_ref().ok())
     }
 }
 
 impl Listener<'_> {
-    /// Whether a route may attach; `own` is the Gateway's namespace.
-    pub fn allows(&self, own: &str, route: &Referrer<'_>) -> bool {
+    pub fn accepted(&self) -> Verdict<&routing::Listener> {
+        self.closed.clone().map_or(self.served.as_ref().map_err(Fault::clone), Err)
+    }
+
+    /// Whether a route may attach to this listener of `owner`.
+    pub fn allows(&self, owner: &Document, route: &Referrer<'_>) -> bool {
         let allowed = &self.spec["allowedRoutes"]["namespaces"];
-        let is_selected = || {
-            let labels = route.view.namespaces.get(&Key::new("", &route.key.namespace))?.metadata.labels.as_ref()?;
-            Some(Selector::of(&read(allowed.get("selector")?).ok()?, &Labels::new(), None, None).matches(labels))
-        };
-        self.kinds.contains(&route.kind)
-            && match allowed["from"].as_str().unwrap_or("Same") {
-                "Same" => own == route.key.namespace,
-                "Selector" => is_selected() == Some(true),
-                other => other == "All",
-            }
+        self.kinds.contains(&route.kind) && route.is_among(allowed, "Same", &owner.identity.key)
     }
 }
 
-/// The nodes' classes, and whether each is accepted.
-pub fn classes(view: &View) -> impl Iterator<Item = (&Document, Verdict)> {
-    let own = view.gateway_classes.values().filter(|class| class.json["spec"]["controllerName"] == CONTROLLER);
-    own.map(|class| (&**class, without_parameters(&class.json["spec"])))
-}
-
-fn without_parameters(part: &Value) -> Verdict {
-    part.get("parametersRef")
-        .map_or(Ok(()), |_| fault("InvalidParameters", "there are no parameters; leave parametersRef out"))
-}
-
-fn accepted(spec: &Value) -> Verdict {
-    for (field, value) in spec.as_object().into_iter().flatten() {
-        match field.as_str() {
-            "gatewayClassName" | "listeners" => {}
-            "infrastructure" => without_parameters(value)?,
-            "addresses" if value[0].is_null() => {}
-            "addresses" => {
-                return fault("UnsupportedAddress", "a Gateway is at the nodes' addresses; leave spec.addresses out");
-            }
-            "allowedListeners" if value["namespaces"]["from"] == "None" => {}
-            _ => return fault("Invalid", format!("spec.{field} is not supported; leave it out")),
+/// With the kinds of routes that go with it.
+fn protocol(spec: &Value) -> (Verdict<Protocol>, Vec<&'static str>) {
+    match str_at(spec, &["protocol"]) {
+        "HTTP" => (Ok(Protocol::Http), vec!["HTTPRoute", "GRPCRoute"]),
+        "HTTPS" => (Ok(Protocol::Https), vec!["HTTPRoute", "GRPCRoute"]),
+        "TLS" if spec["tls"]["mode"] == "Passthrough" => (Ok(Protocol::Tls), vec!["TLSRoute"]),
+        "TLS" => (Ok(Protocol::TlsTerminated), vec!["TLSRoute"]),
+        "TCP" => (Ok(Protocol::Tcp), vec!["TCPRoute"]),
+        "UDP" => (Ok(Protocol::Udp), vec!["UDPRoute"]),
+        other => {
+            (fault("UnsupportedProtocol", format!("{other} is not served; HTTP, HTTPS, TLS, TCP and UDP are")), vec![])
         }
     }
-    Ok(())
 }
 
-pub fn names_secret(gateway: &Document, name: &str) -> bool {
-    let listeners = list_at(&gateway.json, &["spec", "listeners"]).iter();
-    listeners.flat_map(|listener| list_at(listener, &["tls", "certificateRefs"])).any(|one| one["name"] == name)
-}
-
-/// Those of the nodes' classes, oldest first.
-pub fn gateways(view: &View) -> Vec<Gateway<'_>> {
-    let classes: BTreeMap<_, _> = classes(view).map(|(class, is)| (class.identity.key.name.as_str(), is)).collect();
-    let own = view.gateways.values().filter_map(|object| {
-        let spec = &object.json["spec"];
-        let accepted = classes.get(str_at(spec, &["gatewayClassName"]))?.clone().and(accepted(spec));
-        Some(Gateway { object, accepted, listeners: Vec::new() })
-    });
-    let mut all: Vec<_> = own.collect();
-    if all.is_empty() {
-        return all;
-    }
-    all.sort_by_cached_key(|gateway| since(gateway.object));
-    let (withheld, mut taken) = (withheld(view), BTreeMap::new());
-    for gateway in &mut all {
-        let object = gateway.object;
-        let specs = list_at(&object.json, &["spec", "listeners"]);
-        gateway.listeners = specs.iter().map(|spec| listener(view, gateway, spec, &withheld)).collect();
-        settle(gateway, &mut taken);
-    }
-    all
-}
-
-fn listener<'v>(
+/// What a listener is by itself, whatever others there are.
+pub fn judge<'v>(
     view: &View,
     gateway: &Gateway<'_>,
     spec: &'v Value,
-    withheld: &dyn Fn(u16) -> Option<Taken>,
+    withheld: &dyn Fn(Socket) -> Option<Taken>,
 ) -> Listener<'v> {
-    let (protocol, mut kinds) = match str_at(spec, &["protocol"]) {
-        "HTTP" => (Ok(Protocol::Http), vec!["HTTPRoute", "GRPCRoute"]),
-        "HTTPS" => (Ok(Protocol::Https), vec!["HTTPRoute", "GRPCRoute"]),
-        "TLS" => (Ok(Protocol::Tls), vec!["TLSRoute"]),
-        "TCP" => (Ok(Protocol::Tcp), vec!["TCPRoute"]),
-        other => (fault("UnsupportedProtocol", format!("{other} is not served; HTTP, HTTPS, TLS and TCP are")), vec![]),
-    };
+    let ((protocol, mut kinds), mut closed) = (protocol(spec), None);
     let asked = list_at(spec, &["allowedRoutes", "kinds"]);
     let is = |one: &Value, kind: &str| one["kind"] == kind && one["group"].as_str().unwrap_or(GROUP) == GROUP;
     let odd = asked.iter().find(|one| !kinds.iter().any(|kind| is(one, kind)));
@@ -140,20 +116,26 @@ fn listener<'v>(
     let served = protocol.and_then(|protocol| {
         gateway.accepted.clone().or_else(|why| unsupported(why.message))?;
         let (port, host) = (read::<std::num::NonZeroU16>(&spec["port"])?.get(), str_at(spec, &["hostname"]));
-        if let Some(taken) = withheld(port) {
+        if let Some(taken) = withheld(protocol.transport().socket(port)) {
             return fault("PortUnavailable", format!("{taken}; choose another"));
         }
-        let from = Referrer { view, kind: "Gateway", key: &gateway.object.identity.key };
+        let from = Referrer { view, kind: gateway.kind(), key: &gateway.object.identity.key };
         let mut secrets = Vec::new();
         for reference in certificates(protocol, spec)? {
-            match from.secret(&reference) {
+            match from.secret(&reference, "InvalidCertificateRef") {
                 Ok(secret) => secrets.push(secret),
                 Err(why) => resolved = Err(why),
             }
         }
-        Ok(routing::Listener { port, host: host.into(), protocol, since: since(gateway.object), secrets })
+        let clients = gateway.settings.clients(port).filter(|_| protocol == Protocol::Https);
+        if let Some(clients) = clients {
+            (resolved, closed) = (clients.resolved.clone().and(resolved.clone()), clients.refusal());
+        }
+        let (clients, addresses) = (clients.and_then(Clients::demanded), gateway.settings.addresses.clone());
+        let (host, since) = (host.into(), gateway.since());
+        Ok(routing::Listener { port, host, protocol, since, secrets, clients, client_secret: None, addresses })
     });
-    Listener { spec, served, resolved, kinds, attached: 0 }
+    Listener { spec, served, closed, resolved, kinds, attached: 0 }
 }
 
 fn certificates(protocol: Protocol, spec: &Value) -> Verdict<Vec<Value>> {
@@ -161,40 +143,45 @@ fn certificates(protocol: Protocol, spec: &Value) -> Verdict<Vec<Value>> {
     let passes = tls.as_ref().is_some_and(|tls| tls.mode.as_deref() == Some("Passthrough"));
     match (protocol, tls) {
         (_, Some(tls)) if !tls.options.is_empty() => unsupported("there are no tls.options; leave them out"),
-        (Protocol::Https, Some(tls)) if !passes && !tls.certificate_refs.is_empty() => Ok(tls.certificate_refs),
+        (Protocol::Https | Protocol::TlsTerminated, Some(tls)) if !passes && !tls.certificate_refs.is_empty() => {
+            Ok(tls.certificate_refs)
+        }
         (Protocol::Https, _) => unsupported("HTTPS needs tls.certificateRefs, and the mode Terminate"),
-        (Protocol::Tls, _) if !passes => unsupported("TLS is served in the mode Passthrough only"),
-        (Protocol::Tcp, _) if !spec["hostname"].is_null() => unsupported("TCP knows no hostname; leave it out"),
+        (Protocol::TlsTerminated, _) => unsupported("TLS needs tls.certificateRefs, or the mode Passthrough"),
+        (Protocol::Tcp | Protocol::Udp, _) if !spec["hostname"].is_null() => {
+            unsupported("TCP and UDP know no hostname; leave it out")
+        }
         (Protocol::Tls, _) | (_, None) => Ok(Vec::new()),
         _ => unsupported("tls is for the protocols HTTPS and TLS; leave it out"),
     }
 }
 
 /// Takes out the listeners that conflict with each other or with what is `taken`, and adds the others to that.
-fn settle<'v>(gateway: &mut Gateway<'v>, taken: &mut BTreeMap<u16, Vec<(&'v Key, routing::Listener)>>) {
-    let key: &'v Key = &gateway.object.identity.key;
-    let own: Vec<_> = gateway.served().map(|one| (key, one.clone())).collect();
+pub fn settle<'v>(gateway: &mut Gateway<'v>, taken: &mut BTreeMap<Socket, Vec<(&'v Document, routing::Listener)>>) {
+    let (object, parent) = (gateway.object, gateway.gateway);
+    let own: Vec<_> = gateway.served().map(|one| (object, one.clone())).collect();
     let served = gateway.listeners.iter_mut().filter(|listener| listener.served.is_ok());
     for (index, (listener, (_, new))) in served.zip(&own).enumerate() {
-        let (port, siblings) = (new.port, own[..index].iter().chain(&own[index + 1..]));
-        let mut rivals = siblings.filter(|(_, one)| one.port == port).chain(taken.get(&port).into_iter().flatten());
+        let (port, siblings) = (new.socket(), own[..index].iter().chain(&own[index + 1..]));
+        let mut rivals = siblings.filter(|(_, one)| one.socket() == port).chain(taken.get(&port).into_iter().flatten());
         let conflict = rivals.find_map(|(owner, old)| {
-            let is_covered = old.host == new.host || owner.namespace != key.namespace && covers(&old.host, &new.host);
+            let is_near = owner.identity.key.namespace == object.identity.key.namespace || std::ptr::eq(*owner, parent);
+            let is_covered = old.host == new.host || !is_near && covers(&old.host, &new.host);
             match old.protocol.transport() == new.protocol.transport() {
-                false => Some(("ProtocolConflict", "another protocol", *owner)),
-                true => is_covered.then_some(("HostnameConflict", "this host", *owner)),
+                false => Some(("ProtocolConflict", "another protocol", &owner.identity.key)),
+                true => is_covered.then_some(("HostnameConflict", "this host", &owner.identity.key)),
             }
         });
         if let Some((reason, what, owner)) = conflict {
             let message = format!(
-                "another listener of the Gateway {owner} is for {what} on port {port}, and all Gateways share the nodes' addresses; choose another port or host"
+                "another listener, of {owner}, is for {what} on port {port}, and all Gateways share the nodes' ports; choose another port or host"
             );
-            listener.served = fault(reason, message);
+            (listener.served, listener.closed) = (fault(reason, message), None);
         } else if taken.len() >= PORTS_MAX && !taken.contains_key(&port) {
             listener.served =
                 fault("PortUnavailable", format!("Gateways have {PORTS_MAX} ports already; share one of them"));
         } else {
-            taken.entry(port).or_default().push((key, new.clone()));
+            taken.entry(port).or_default().push((object, new.clone()));
         }
     }
 }

@@ -2,30 +2,38 @@
 //!
 //! Source: Gateway API reference, `gateway.networking.k8s.io/v1`. The definitions may be anybody's, so nothing relies on their defaults or on their rules.
 
+mod backends;
+mod filters;
+mod gateways;
 mod listeners;
+mod matches;
+pub(super) mod policies;
 mod references;
 mod routes;
 mod rules;
+mod settings;
 mod verdict;
 
-pub(super) use listeners::{Gateway, Listener, classes};
+pub(super) use gateways::classes;
+pub(super) use listeners::{Gateway, Listener};
 pub(super) use routes::Route;
 pub use verdict::{CONTROLLER, GROUP};
 pub(super) use verdict::{Fault, Verdict, fault};
 
-use skiff_routing::Part;
+use serde_json::Value;
+use skiff_routing::{Part, Socket};
 use skiff_view::{Change, Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The Gateways of the nodes' classes, oldest first, and all routes.
+/// The Gateways of the nodes' classes with their ListenerSets, oldest first, and all routes.
 pub(super) fn judge(view: &View) -> (Vec<Gateway<'_>>, Vec<Route<'_>>) {
-    let mut gateways = listeners::gateways(view);
+    let mut gateways = gateways::all(view);
     let routes = routes::all(view, &mut gateways);
     (gateways, routes)
 }
 
-pub(super) fn ports(view: &View) -> BTreeSet<u16> {
-    listeners::gateways(view).iter().flat_map(Gateway::served).map(|listener| listener.port).collect()
+pub(super) fn ports(view: &View) -> BTreeSet<Socket> {
+    gateways::all(view).iter().flat_map(Gateway::served).map(|listener| listener.socket()).collect()
 }
 
 /// What nodes are to serve.
@@ -41,7 +49,35 @@ pub fn parts(view: &View) -> BTreeMap<Key, Part> {
         // A blank comes before all that a name may have: parts are in the order of their objects' names.
         (Key::new(&key.namespace, format!("{} {plural}", key.name)), part)
     });
-    named.collect()
+    let mut parts: BTreeMap<_, _> = named.collect();
+    let authorities: BTreeSet<_> = parts.values().flat_map(authorities).cloned().collect();
+    parts.extend(authorities.into_iter().filter_map(|name| {
+        let (namespace, map) = name.split_once('/')?;
+        let pem = view.config_maps.get(&Key::new(namespace, map))?.ca.as_deref()?.to_owned();
+        Some((Key::new(namespace, format!("{map} configmaps")), Part::Authority { name, pem }))
+    }));
+    parts
+}
+
+/// Those that a part names.
+fn authorities(part: &Part) -> Vec<&String> {
+    match part {
+        Part::Listeners(all) => all.iter().flat_map(|listener| listener.clients.iter().flatten()).collect(),
+        Part::Route(route) => {
+            let backends = route.rules.iter().flat_map(|rule| rule.action.backends());
+            backends.filter_map(|(_, tls)| tls).flat_map(|tls| tls.authorities.names()).collect()
+        }
+        Part::Challenges(_) | Part::Authority { .. } => Vec::new(),
+    }
+}
+
+/// Whether anything with this name is mentioned, however deep. It may be of another kind or namespace: a look too many costs less than one too few.
+fn mentions(part: &Value, name: &str) -> bool {
+    match part {
+        Value::Object(fields) => part["name"] == name || fields.values().any(|one| mentions(one, name)),
+        Value::Array(all) => all.iter().any(|one| mentions(one, name)),
+        _ => false,
+    }
 }
 
 /// Whether they may be others after a change.
@@ -50,7 +86,10 @@ pub fn concerns(view: &View, change: &Change) -> bool {
         (GROUP, _) => true,
         _ if view.gateways.is_empty() => false,
         ("", "services" | "namespaces") => true,
-        ("", "secrets") => view.gateways.values().any(|gateway| listeners::names_secret(gateway, &change.key.name)),
+        ("", "secrets" | "configmaps") => {
+            let naming = view.gateways.values().chain(view.listener_sets.values());
+            naming.chain(view.backend_tls_policies.values()).any(|one| mentions(&one.json["spec"], &change.key.name))
+        }
         // It has the port of the API.
         ("discovery.k8s.io", _) => change.key.namespace == "default" && change.key.name.starts_with("kubernetes"),
         _ => false,

@@ -1,10 +1,11 @@
-//! What an object may name: Secrets and Services of its own namespace, and of another whose ReferenceGrant says so. Without that nothing tells whether they are there.
+//! What an object may name: Secrets, ConfigMaps and Services of its own namespace, and of another whose ReferenceGrant says so. Without that nothing tells whether they are there.
 
-use super::verdict::{GROUP, Verdict, fault};
+use super::verdict::{GROUP, Verdict, fault, read};
 use serde_json::Value;
 use skiff_api::meta::{list_at, str_at};
-use skiff_routing::{Port, Target};
+use skiff_api::requirement::{Labels, Selector};
 use skiff_view::{Key, Purpose, View};
+use x509_parser::pem::Pem;
 
 /// Who names something.
 pub struct Referrer<'v> {
@@ -15,7 +16,7 @@ pub struct Referrer<'v> {
 
 impl Referrer<'_> {
     /// `other_kind`: the reason for a reference to anything but `kind`.
-    fn resolve(&self, reference: &Value, kind: &str, other_kind: &'static str) -> Verdict<Key> {
+    pub fn resolve(&self, reference: &Value, kind: &str, other_kind: &'static str) -> Verdict<Key> {
         let own = self.key.namespace.as_str();
         let key = Key::new(reference["namespace"].as_str().unwrap_or(own), str_at(reference, &["name"]));
         let is_of_kind =
@@ -38,12 +39,12 @@ impl Referrer<'_> {
         Ok(key)
     }
 
-    /// `NAMESPACE/NAME`.
-    pub fn secret(&self, reference: &Value) -> Verdict<String> {
-        let key = self.resolve(reference, "Secret", "InvalidCertificateRef")?;
+    /// `NAMESPACE/NAME`. `reason` is for all that is wrong but a missing grant.
+    pub fn secret(&self, reference: &Value, reason: &'static str) -> Verdict<String> {
+        let key = self.resolve(reference, "Secret", reason)?;
         match self.view.secrets.get(&key).map(|secret| &secret.purpose) {
             Some(Purpose::Certificate) => Ok(key.to_string()),
-            _ => fault("InvalidCertificateRef", format!("there is no Secret {key} with PEM in tls.crt and tls.key")),
+            _ => fault(reason, format!("there is no Secret {key} with PEM in tls.crt and tls.key")),
         }
     }
 
@@ -51,35 +52,44 @@ impl Referrer<'_> {
         matches!(self.kind, "HTTPRoute" | "GRPCRoute")
     }
 
-    pub fn service(&self, reference: &Value) -> Verdict<Target> {
-        let (key, number) = (self.resolve(reference, "Service", "InvalidKind")?, &reference["port"]);
-        let spec = self.view.services.get(&key).and_then(|service| service.spec.as_ref());
-        if spec.is_some_and(|spec| spec.type_.as_deref() == Some("ExternalName")) {
-            return fault(
-                "InvalidKind",
-                format!("the Service {key} is an ExternalName; only one with endpoints is supported"),
-            );
-        }
-        let mut ports = spec.into_iter().flat_map(|spec| spec.ports.iter().flatten());
-        let Some(port) = ports.find(|one| *number == one.port && one.protocol.as_deref().is_none_or(|is| is == "TCP"))
-        else {
-            return fault("BackendNotFound", format!("there is no Service {key} with the TCP port {number}"));
+    /// The ConfigMaps among these that have a certificate, as `NAMESPACE/NAME`, and why another is left out.
+    pub fn authorities(&self, references: &[Value], other_kind: &'static str) -> (Vec<String>, Verdict) {
+        let mut resolved = Ok(());
+        let all = references.iter().map(|reference| {
+            let key = self.resolve(reference, "ConfigMap", other_kind)?;
+            match self.view.config_maps.get(&key).and_then(|map| map.ca.as_deref()).is_some_and(has_certificate) {
+                true => Ok(key.to_string()),
+                false => fault(
+                    "InvalidCACertificateRef",
+                    format!("there is no ConfigMap {key} with a certificate in ca.crt"),
+                ),
+            }
+        });
+        (all.filter_map(|found| found.map_err(|why| resolved = Err(why)).ok()).collect(), resolved)
+    }
+
+    /// Whether its namespace is among the `allowed` ones of `owner`, whose `from` is `default` where it has none.
+    pub fn is_among(&self, allowed: &Value, default: &str, owner: &Key) -> bool {
+        let is_selected = || {
+            let labels = self.view.namespaces.get(&Key::new("", &self.key.namespace))?.metadata.labels.as_ref()?;
+            Some(Selector::of(&read(allowed.get("selector")?).ok()?, &Labels::new(), None, None).matches(labels))
         };
-        let is_wanted = matches!(port.app_protocol.as_deref(), Some("https" | "kubernetes.io/wss"));
-        if self.speaks_http() && (is_wanted || has_tls_policy(self.view, &key, port.name.as_deref())) {
-            return fault(
-                "UnsupportedProtocol",
-                format!("the Service {key} wants TLS, which is not spoken to pods; use a TLSRoute"),
-            );
+        match allowed["from"].as_str().unwrap_or(default) {
+            "Same" => owner.namespace == self.key.namespace,
+            "Selector" => is_selected() == Some(true),
+            other => other == "All",
         }
-        Ok(Target { namespace: key.namespace, service: key.name, port: Port::Number(port.port as u16) })
     }
 }
 
-fn has_tls_policy(view: &View, service: &Key, port: Option<&str>) -> bool {
-    let policies = view.backend_tls_policies.namespace(&service.namespace);
-    policies.flat_map(|(_, policy)| list_at(&policy.json, &["spec", "targetRefs"])).any(|target| {
-        let is_for_port = target["sectionName"].as_str().is_none_or(|named| Some(named) == port);
-        target["kind"] == "Service" && target["name"] == service.name && is_for_port
-    })
+fn has_certificate(pem: &str) -> bool {
+    let mut blocks = Pem::iter_from_buffer(pem.as_bytes()).map_while(Result::ok);
+    blocks.any(|block| block.label == "CERTIFICATE" && block.parse_x509().is_ok())
+}
+
+/// The kind and the name of what the object `own` names as its parent. None where that is of another API.
+pub fn parent<'r>(reference: &'r Value, own: &Key) -> Option<(&'r str, Key)> {
+    let key = Key::new(reference["namespace"].as_str().unwrap_or(&own.namespace), str_at(reference, &["name"]));
+    (reference["group"].as_str().unwrap_or(GROUP) == GROUP)
+        .then(|| (reference["kind"].as_str().unwrap_or("Gateway"), key))
 }

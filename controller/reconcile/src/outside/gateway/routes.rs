@@ -1,11 +1,12 @@
 //! Where routes attach: at the listeners that they name, that allow them, and with which they have hosts in common.
 
+use super::backends::Backends;
 use super::listeners::Gateway;
-use super::references::Referrer;
+use super::references::{self, Referrer};
 use super::rules;
-use super::verdict::{GROUP, Verdict, fault, since, unsupported};
+use super::verdict::{Verdict, fault, since, unsupported};
 use serde_json::Value;
-use skiff_api::meta::{list_at, str_at};
+use skiff_api::meta::list_at;
 use skiff_routing::{self as routing, Attachment, Protocol, covers};
 use skiff_view::{Document, Key, View};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,9 @@ pub struct Route<'v> {
     pub parents: Vec<(&'v Value, Verdict)>,
     pub resolved: Verdict,
     pub served: Option<routing::Route>,
+    /// The Gateways that serve it, by ListenerSets too, and the Services whose policies count for it.
+    pub gateways: BTreeSet<&'v Key>,
+    pub services: BTreeSet<Key>,
 }
 
 /// All routes; listeners count those that attach.
@@ -28,8 +32,10 @@ pub fn all<'v>(view: &'v View, gateways: &mut [Gateway<'v>]) -> Vec<Route<'v>> {
         ("GRPCRoute", &view.grpc_routes),
         ("TLSRoute", &view.tls_routes),
         ("TCPRoute", &view.tcp_routes),
+        ("UDPRoute", &view.udp_routes),
     ];
-    let places = gateways.iter().enumerate().map(|(at, one)| (Key::clone(&one.object.identity.key), at)).collect();
+    let places =
+        gateways.iter().enumerate().map(|(at, one)| ((one.kind(), Key::clone(&one.object.identity.key)), at)).collect();
     let all = tables
         .into_iter()
         .flat_map(|(kind, table)| table.iter().map(move |(key, one)| (Referrer { view, kind, key }, one)));
@@ -39,15 +45,20 @@ pub fn all<'v>(view: &'v View, gateways: &mut [Gateway<'v>]) -> Vec<Route<'v>> {
 fn route<'v>(
     from: &Referrer<'_>,
     object: &'v Document,
-    gateways: &mut [Gateway<'_>],
-    places: &BTreeMap<Key, usize>,
+    gateways: &mut [Gateway<'v>],
+    places: &BTreeMap<(&'v str, Key), usize>,
 ) -> Route<'v> {
     let (spec, mut attached) = (&object.json["spec"], BTreeMap::new());
-    let mut route = Route { object, parents: Vec::new(), resolved: Ok(()), served: None };
+    let mut route = Route {
+        object,
+        parents: Vec::new(),
+        resolved: Ok(()),
+        served: None,
+        gateways: BTreeSet::new(),
+        services: BTreeSet::new(),
+    };
     for parent in list_at(spec, &["parentRefs"]) {
-        let is = |field: &str, word: &str| parent[field].as_str().unwrap_or(word) == word;
-        let key = Key::new(parent["namespace"].as_str().unwrap_or(&from.key.namespace), str_at(parent, &["name"]));
-        let Some(&at) = places.get(&key).filter(|_| is("group", GROUP) && is("kind", "Gateway")) else { continue };
+        let Some(&at) = references::parent(parent, from.key).and_then(|named| places.get(&named)) else { continue };
         let found = attach(from, spec, parent, &gateways[at]);
         let accepted = found.map(|found| attached.extend(found.into_iter().map(|(listener, to)| ((at, listener), to))));
         route.parents.push((parent, accepted));
@@ -56,22 +67,41 @@ fn route<'v>(
         return route;
     }
     let hosts: usize = attached.values().map(|to| to.hosts.len()).sum();
-    let rules = rules::of(from, spec, &mut route.resolved).and_then(|rules| {
+    let ends_tls = |(gateway, at): &(usize, usize)| {
+        gateways[*gateway].listeners[*at].served.as_ref().is_ok_and(|listener| listener.protocol.ends_tls())
+    };
+    let has_policies = from.speaks_http() || attached.keys().any(ends_tls);
+    let mut backends = Backends { from, has_policies, resolved: Ok(()), services: BTreeSet::new() };
+    let rules = rules::of(spec, &mut backends).and_then(|rules| {
         match hosts * rules.iter().map(|rule| rule.matches.len()).sum::<usize>() {
             0..=ENTRIES_MAX => Ok(rules),
             _ => unsupported(format!("listeners times hosts times matches are over {ENTRIES_MAX}; name a sectionName")),
         }
     });
+    (route.resolved, route.services) = (backends.resolved, backends.services);
     match rules {
         Ok(_) if attached.is_empty() => {}
         Ok(rules) => {
-            attached.keys().for_each(|(gateway, listener)| gateways[*gateway].listeners[*listener].attached += 1);
+            let has_tls = rules.iter().flat_map(|rule| rule.action.backends()).any(|(_, tls)| tls.is_some());
+            for (gateway, listener) in attached.keys() {
+                take(&mut gateways[*gateway], *listener, has_tls);
+                route.gateways.insert(&gateways[*gateway].gateway.identity.key);
+            }
             route.served =
                 Some(routing::Route { since: since(object), attachments: attached.into_values().collect(), rules });
         }
         Err(why) => route.parents.iter_mut().for_each(|(_, accepted)| *accepted = Err(why.clone())),
     }
     route
+}
+
+/// A listener has one route more. Nodes hear of the key that is shown to pods only once a route speaks TLS to some.
+fn take(gateway: &mut Gateway<'_>, at: usize, has_tls: bool) {
+    let listener = &mut gateway.listeners[at];
+    listener.attached += 1;
+    if let (true, Ok(served), Some(Ok(secret))) = (has_tls, &mut listener.served, &gateway.settings.client_secret) {
+        served.client_secret = Some(secret.clone());
+    }
 }
 
 /// By the places of listeners in their Gateway.
@@ -81,7 +111,7 @@ fn attach(
     parent: &Value,
     gateway: &Gateway<'_>,
 ) -> Verdict<Vec<(usize, Attachment)>> {
-    let key = &gateway.object.identity.key;
+    let (kind, key) = (gateway.kind(), &gateway.object.identity.key);
     let fits = |asked: &Value, is: &Value| asked.is_null() || asked == is;
     let served =
         gateway.listeners.iter().enumerate().filter_map(|(at, one)| Some((at, one, one.served.as_ref().ok()?)));
@@ -92,22 +122,24 @@ fn attach(
     if left.is_empty() {
         return fault(
             "NoMatchingParent",
-            format!("the Gateway {key} has no such listener that is accepted; see its status"),
+            format!("the {kind} {key} has no such listener that is accepted; see its status"),
         );
     }
-    left.retain(|(_, listener, _)| listener.allows(&key.namespace, from));
+    left.retain(|(_, listener, _)| listener.allows(gateway.object, from));
     if left.is_empty() {
         return fault(
             "NotAllowedByListeners",
-            format!("the allowedRoutes of the Gateway {key} are not for {}s of this namespace", from.kind),
+            format!("the allowedRoutes of the {kind} {key} are not for {}s of this namespace", from.kind),
         );
     }
     let found = left.into_iter().map(|(at, _, listener)| {
-        let named = if listener.protocol == Protocol::Tcp { &[] } else { list_at(spec, &["hostnames"]) };
+        let has_hosts = !matches!(listener.protocol, Protocol::Tcp | Protocol::Udp);
+        let named = if has_hosts { list_at(spec, &["hostnames"]) } else { &[] };
         (
             at,
             Attachment {
                 port: listener.port,
+                is_udp: listener.socket().is_udp,
                 listener_host: listener.host.clone(),
                 hosts: common(&listener.host, named),
             },
@@ -117,7 +149,7 @@ fn attach(
     if found.is_empty() {
         return fault(
             "NoMatchingListenerHostname",
-            format!("no listener of the Gateway {key} is for any of these hostnames"),
+            format!("no listener of the {kind} {key} is for any of these hostnames"),
         );
     }
     Ok(found)

@@ -1,17 +1,21 @@
 //! The rules of a route as nodes go by them. A route with anything that is not done is refused whole; what names something that is not to be had fails its requests.
 
+use super::backends::Backends;
+use super::filters;
+use super::matches::{self, MatchSpec};
 use super::references::Referrer;
 use super::verdict::{Verdict, fault, read, unsupported};
 use jiff::SignedDuration;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use skiff_api::meta::{list_at, str_at};
-use skiff_routing::{Action, Edits, Filters, Match, NewPath, Pair, Rule, Share, Terms};
-use std::collections::BTreeSet;
+use skiff_api::meta::list_at;
+use skiff_routing::{Action, Match, NewPath, Rule, Share, Subject, Terms};
 use std::time::Duration;
 
-/// Where a message ends is not a tenant's to say: connections carry the requests of others too.
-const FRAMING: [&str; 5] = ["connection", "content-length", "te", "transfer-encoding", "upgrade"];
+/// Of one route: a request may have to be tried against all of them.
+const PATTERNS_MAX: usize = 64;
+/// Fields of a rule that upstream has in its experimental channel only.
+const EXPERIMENTAL: [&str; 2] = ["retry", "sessionPersistence"];
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
@@ -26,142 +30,69 @@ struct RuleSpec {
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-struct MatchSpec {
-    path: Value,
-    /// A word in HTTP, a service and a method in gRPC.
-    method: Value,
-    headers: Vec<Value>,
-    query_params: Vec<Value>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 struct Timeouts {
     request: Option<String>,
     backend_request: Option<String>,
 }
 
-/// `resolved` hears of what is named and not to be had.
-pub fn of(from: &Referrer<'_>, spec: &Value, resolved: &mut Verdict) -> Verdict<Vec<Rule>> {
+pub fn of(spec: &Value, backends: &mut Backends<'_>) -> Verdict<Vec<Rule>> {
     let default = [json!({})];
     let rules = spec["rules"].as_array().map_or(&default[..], Vec::as_slice);
-    if !from.speaks_http() && rules.len() > 1 {
+    if !backends.from.speaks_http() && rules.len() > 1 {
         return unsupported("nothing tells its rules apart; put all backendRefs into one");
     }
+    let mut patterns = 0;
     let numbered = rules.iter().enumerate().map(|(at, spec)| {
-        rule(from, spec, resolved).or_else(|why| fault(why.reason, format!("spec.rules[{at}]: {}", why.message)))
+        let rule = rule(spec, backends, &mut patterns);
+        rule.or_else(|why| fault(why.reason, format!("spec.rules[{at}]: {}", why.message)))
     });
     numbered.collect()
 }
 
-fn rule(from: &Referrer<'_>, spec: &Value, resolved: &mut Verdict) -> Verdict<Rule> {
-    let mut spec: RuleSpec = read(spec)?;
+/// `patterns` counts those of the route.
+fn rule(spec: &Value, backends: &mut Backends<'_>, patterns: &mut usize) -> Verdict<Rule> {
+    if let Some(field) = EXPERIMENTAL.iter().find(|field| spec.get(field).is_some()) {
+        return unsupported(format!("{field} is experimental in the Gateway API, and not supported; leave it out"));
+    }
+    let (mut spec, from): (RuleSpec, _) = (read(spec)?, backends.from);
     if spec.matches.is_empty() {
         spec.matches.push(MatchSpec::default());
     }
-    let matches: Vec<_> = spec.matches.iter().map(when).collect::<Verdict<_>>()?;
+    let matches = spec.matches.iter().map(|one| {
+        let when = matches::of(one)?;
+        *patterns += when.patterns.len();
+        match *patterns {
+            0..=PATTERNS_MAX => Ok(when),
+            _ => unsupported(format!("the route has more than {PATTERNS_MAX} regular expressions; split it")),
+        }
+    });
+    let matches: Vec<_> = matches.collect::<Verdict<_>>()?;
     let mut action = Action {
         source: format!("{} {}", from.kind, from.key),
         terms: terms(from, &spec.timeouts)?,
         ..Action::default()
     };
-    let Some(own) = filters(&spec.filters, resolved)? else { return Ok(Rule { matches, action }) };
+    let Some(own) = filters::of(&spec.filters, backends)? else { return Ok(Rule { matches, action }) };
     action.filters = own;
     for backend in &spec.backend_refs {
-        let filters = filters(list_at(backend, &["filters"]), resolved)?;
-        let target = from.service(backend).map_err(|why| *resolved = Err(why)).ok().filter(|_| filters.is_some());
+        let filters = filters::of(list_at(backend, &["filters"]), backends)?;
+        let (target, tls) = backends.find(backend).filter(|_| filters.is_some()).unzip();
         let weight = read::<Option<u32>>(&backend["weight"])?.unwrap_or(1);
-        action.shares.push(Share { weight, target, filters: filters.unwrap_or_default() });
+        action.shares.push(Share { weight, target, tls: tls.flatten(), filters: filters.unwrap_or_default() });
+    }
+    if replaces_prefix(&action) && !matches.iter().all(has_prefix) {
+        return unsupported("ReplacePrefixMatch needs matches of the type PathPrefix");
     }
     Ok(Rule { matches, action })
 }
 
-fn when(spec: &MatchSpec) -> Verdict<Match> {
-    let mut kinds = [&spec.path, &spec.method]
-        .into_iter()
-        .chain(&spec.headers)
-        .chain(&spec.query_params)
-        .filter_map(|one| one["type"].as_str());
-    if let Some(kind) = kinds.find(|kind| !matches!(*kind, "Exact" | "PathPrefix")) {
-        return unsupported(format!("matches of the type {kind} are not supported"));
-    }
-    let (path, is_exact, last) = match (spec.method["service"].as_str(), spec.method["method"].as_str()) {
-        (Some(service), Some(method)) => (format!("/{service}/{method}"), true, None),
-        (Some(service), None) => (format!("/{service}"), false, None),
-        (None, last) => (spec.path["value"].as_str().unwrap_or("/").into(), spec.path["type"] == "Exact", last),
-    };
-    is_path(&path)?;
-    // Of those with the same name the first counts.
-    let pairs = |all: &[Value], name: fn(&str) -> String| {
-        let mut seen = BTreeSet::new();
-        let pairs =
-            all.iter().map(|one| Pair { name: name(str_at(one, &["name"])), value: str_at(one, &["value"]).into() });
-        pairs.filter(|pair| seen.insert(pair.name.clone())).collect()
-    };
-    let (headers, query) = (pairs(&spec.headers, str::to_ascii_lowercase), pairs(&spec.query_params, str::to_owned));
-    Ok(Match {
-        path,
-        is_exact,
-        last: last.map(Into::into),
-        method: spec.method.as_str().map(Into::into),
-        headers,
-        query,
-    })
+fn replaces_prefix(action: &Action) -> bool {
+    let all = action.shares.iter().map(|share| &share.filters).chain([&action.filters]);
+    all.flat_map(filters::new_paths).any(|new| matches!(new, NewPath::ReplacePrefixMatch { .. }))
 }
 
-fn is_of(text: &str, marks: &str) -> bool {
-    text.chars().all(|letter| letter.is_ascii_alphanumeric() || marks.contains(letter))
-}
-
-fn is_path(path: &str) -> Verdict {
-    match (path.is_empty() || path.starts_with('/')) && is_of(path, "-._~!$&'()*+,;=:@%/") {
-        true => Ok(()),
-        false => unsupported(format!("{path:?} is no path: begin with /, and write other signs with %")),
-    }
-}
-
-/// None where one of them is somebody's extension: it may be what keeps strangers out, so nothing is served without it.
-fn filters(all: &[Value], resolved: &mut Verdict) -> Verdict<Option<Filters>> {
-    let mut found = Filters::default();
-    for one in all {
-        let is_second = match str_at(one, &["type"]) {
-            "RequestHeaderModifier" => found.request.replace(edits(&one["requestHeaderModifier"])?).is_some(),
-            "ResponseHeaderModifier" => found.response.replace(edits(&one["responseHeaderModifier"])?).is_some(),
-            "RequestRedirect" => found.redirect.replace(read(&one["requestRedirect"])?).is_some(),
-            "URLRewrite" => found.rewrite.replace(read(&one["urlRewrite"])?).is_some(),
-            "ExtensionRef" => {
-                *resolved =
-                    fault("InvalidKind", "there are no extensions: requests that would pass an ExtensionRef fail");
-                return Ok(None);
-            }
-            other => return unsupported(format!("filters of the type {other} are not supported")),
-        };
-        if is_second || found.redirect.is_some() && found.rewrite.is_some() {
-            return fault("IncompatibleFilters", "a filter is there twice, or a redirect beside a rewrite; keep one");
-        }
-    }
-    for new in found.redirect.iter().flat_map(|to| &to.path).chain(found.rewrite.iter().flat_map(|to| &to.path)) {
-        let (NewPath::ReplaceFullPath { with } | NewPath::ReplacePrefixMatch { with }) = new;
-        is_path(with)?;
-    }
-    Ok(Some(found))
-}
-
-fn edits(spec: &Value) -> Verdict<Edits> {
-    let edits: Edits = read(spec)?;
-    let written = edits.set.iter().chain(&edits.add).map(|pair| (&pair.name, pair.value.as_str()));
-    for (name, value) in written.chain(edits.remove.iter().map(|name| (name, ""))) {
-        if name.is_empty()
-            || !is_of(name, "!#$%&'*+-.^_`|~")
-            || value.chars().any(|c| c.is_ascii_control() && c != '\t')
-        {
-            return unsupported(format!("the header {name:?} has signs that HTTP does not allow"));
-        }
-        if FRAMING.contains(&name.to_ascii_lowercase().as_str()) {
-            return unsupported(format!("the header {name} is the proxy's own; leave it out"));
-        }
-    }
-    Ok(edits)
+fn has_prefix(when: &Match) -> bool {
+    !when.is_exact && when.patterns.iter().all(|(subject, _)| *subject != Subject::Path)
 }
 
 /// There are no retries that a route could ask for, so both times are for the same, and the shorter holds. Zero is none.

@@ -31,6 +31,18 @@ pub fn read<T: DeserializeOwned>(value: &Value) -> Verdict<T> {
     T::deserialize(value).or_else(|error| unsupported(format!("this is not supported: {error}")))
 }
 
+/// Whether a text has nothing but letters, digits and these marks.
+pub fn is_of(text: &str, marks: &str) -> bool {
+    text.chars().all(|letter| letter.is_ascii_alphanumeric() || marks.contains(letter))
+}
+
+pub fn is_path(path: &str) -> Verdict {
+    match (path.is_empty() || path.starts_with('/')) && is_of(path, "-._~!$&'()*+,;=:@%/") {
+        true => Ok(()),
+        false => unsupported(format!("{path:?} is no path: begin with /, and write other signs with %")),
+    }
+}
+
 pub fn since(object: &Document) -> i64 {
     skiff_api::meta::creation_timestamp(&object.json).map_or(0, |at| at.as_second())
 }

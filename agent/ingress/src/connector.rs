@@ -1,0 +1,111 @@
+//! TLS to pods. A pod is asked for one name and may have to prove another, also a URI such as SPIFFE's, so the names are checked here and only the chain by the library.
+//!
+//! Source: Gateway API reference, `BackendTLSPolicyValidation`.
+
+use std::io;
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use skiff_routing::{AltName, BackendTls};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use x509_parser::extensions::GeneralName;
+
+/// One way of speaking TLS to pods: who is believed, and which certificate is shown.
+#[derive(Debug)]
+pub struct Connector {
+    hostname: ServerName<'static>,
+    config: ClientConfig,
+}
+
+impl Connector {
+    /// None where the hostname is none.
+    pub fn new(tls: &BackendTls, roots: Arc<RootCertStore>, own: Option<Arc<CertifiedKey>>) -> Option<Connector> {
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let check = Check { roots, names: tls.names.clone(), algorithms: provider.signature_verification_algorithms };
+        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().ok()?;
+        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(check));
+        let mut config = match own {
+            Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
+            None => builder.with_no_client_auth(),
+        };
+        // Sessions are kept by name, and the pods behind a name do not know each other's.
+        config.resumption = Resumption::disabled();
+        Some(Connector { hostname: ServerName::try_from(tls.hostname.clone()).ok()?, config })
+    }
+
+    /// `protocol` is what will be spoken inside, where that is known.
+    pub async fn connect(&self, stream: TcpStream, protocol: Option<&str>) -> io::Result<TlsStream<TcpStream>> {
+        let mut config = self.config.clone();
+        config.alpn_protocols.extend(protocol.map(Vec::from));
+        TlsConnector::from(Arc::new(config)).connect(self.hostname.clone(), stream).await
+    }
+}
+
+#[derive(Debug)]
+struct Check {
+    roots: Arc<RootCertStore>,
+    names: Vec<AltName>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+/// Whether a certificate has this name letter for letter, which is how URIs and wildcards that are asked for compare.
+fn lists(certificate: &[u8], wanted: &AltName) -> bool {
+    let Ok((_, read)) = x509_parser::parse_x509_certificate(certificate) else { return false };
+    let Ok(Some(all)) = read.subject_alternative_name() else { return false };
+    all.value.general_names.iter().any(|name| match (name, wanted) {
+        (GeneralName::URI(is), AltName::Uri(wanted)) => is == wanted,
+        (GeneralName::DNSName(is), AltName::Host(wanted)) => is.eq_ignore_ascii_case(wanted),
+        _ => false,
+    })
+}
+
+impl ServerCertVerifier for Check {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        between: &[CertificateDer<'_>],
+        _asked: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let parsed = ParsedCertificate::try_from(own)?;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, between, now, self.algorithms.all)?;
+        let is_for =
+            |host: &str| ServerName::try_from(host).is_ok_and(|host| verify_server_name(&parsed, &host).is_ok());
+        let fits = |name: &AltName| matches!(name, AltName::Host(host) if is_for(host)) || lists(own, name);
+        match self.names.iter().any(fits) {
+            true => Ok(ServerCertVerified::assertion()),
+            false => Err(CertificateError::NotValidForName.into()),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, own, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, own, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

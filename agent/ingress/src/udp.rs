@@ -1,0 +1,93 @@
+//! A port of UDP on every address of this machine. An answer must leave from the address that the client wrote to, which the kernel neither tells nor chooses unless it is asked.
+//!
+//! Source: ip(7), `IP_PKTINFO`; RFC 3542, section 6.
+
+use std::io::{self, IoSlice, IoSliceMut};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::AsRawFd as _;
+
+use nix::libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo};
+use nix::sys::socket::{
+    self, AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType, SockaddrStorage,
+    setsockopt, sockopt,
+};
+use tokio::io::Interest;
+use tokio::net::UdpSocket;
+
+/// No datagram is longer.
+pub const DATAGRAM_BYTES_MAX: usize = 64 << 10;
+
+/// See the module.
+pub struct UdpPort(UdpSocket);
+
+/// Between whom a datagram travels. A socket for both families has addresses of IPv4 in the form of IPv6.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Ends {
+    pub client: SocketAddr,
+    pub local: IpAddr,
+}
+
+impl UdpPort {
+    /// Also which it is, for who asks for any (0).
+    pub fn take(port: u16) -> io::Result<(UdpPort, u16)> {
+        let open =
+            |family| socket::socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None);
+        // One socket for both families, where the kernel has IPv6.
+        let (own, any) = match open(AddressFamily::Inet6) {
+            Ok(own) => {
+                setsockopt(&own, sockopt::Ipv6V6Only, &false)?;
+                setsockopt(&own, sockopt::Ipv6RecvPacketInfo, &true)?;
+                (own, IpAddr::from(Ipv6Addr::UNSPECIFIED))
+            }
+            Err(_) => {
+                let own = open(AddressFamily::Inet)?;
+                setsockopt(&own, sockopt::Ipv4PacketInfo, &true)?;
+                (own, IpAddr::from(Ipv4Addr::UNSPECIFIED))
+            }
+        };
+        socket::bind(own.as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(any, port)))?;
+        let own = UdpSocket::from_std(own.into())?;
+        let at = own.local_addr()?.port();
+        Ok((UdpPort(own), at))
+    }
+
+    /// The length of the next datagram, which is in `buffer` then.
+    pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, Ends)> {
+        let mut notes = nix::cmsg_space!(in6_pktinfo);
+        let read = || {
+            let mut pieces = [IoSliceMut::new(buffer)];
+            let message: socket::RecvMsg<'_, '_, SockaddrStorage> =
+                socket::recvmsg(self.0.as_raw_fd(), &mut pieces, Some(&mut notes), MsgFlags::empty())?;
+            let local = message.cmsgs()?.find_map(|note| match note {
+                ControlMessageOwned::Ipv6PacketInfo(to) => Some(IpAddr::from(to.ipi6_addr.s6_addr)),
+                ControlMessageOwned::Ipv4PacketInfo(to) => Some(IpAddr::from(to.ipi_addr.s_addr.to_ne_bytes())),
+                _ => None,
+            });
+            let client = message.address.and_then(|from| {
+                let of_six = from.as_sockaddr_in6().map(|from| SocketAddr::from(*from));
+                of_six.or_else(|| from.as_sockaddr_in().map(|from| SocketAddr::from(*from)))
+            });
+            let (client, local) = client.zip(local).ok_or_else(|| io::Error::other("a datagram has no addresses"))?;
+            Ok((message.bytes, Ends { client, local }))
+        };
+        self.0.async_io(Interest::READABLE, read).await
+    }
+
+    /// Never waits: what finds no room is lost, as on any other link.
+    pub fn answer(&self, datagram: &[u8], ends: Ends) -> nix::Result<usize> {
+        let send = |from: ControlMessage<'_>| {
+            let to = SockaddrStorage::from(ends.client);
+            socket::sendmsg(self.0.as_raw_fd(), &[IoSlice::new(datagram)], &[from], MsgFlags::empty(), Some(&to))
+        };
+        match ends.local {
+            IpAddr::V6(ip) => {
+                let from = in6_pktinfo { ipi6_addr: in6_addr { s6_addr: ip.octets() }, ipi6_ifindex: 0 };
+                send(ControlMessage::Ipv6PacketInfo(&from))
+            }
+            IpAddr::V4(ip) => {
+                let own = in_addr { s_addr: u32::from_ne_bytes(ip.octets()) };
+                send(ControlMessage::Ipv4PacketInfo(&in_pktinfo { ipi_ifindex: 0, ipi_spec_dst: own, ipi_addr: own }))
+            }
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Who brings listeners, and in which order they choose: Gateways, and the ListenerSets that these allow.
+//!
+//! A ListenerSet is judged as a Gateway with its parent's settings. It has its own age, though never more than its parent's: an old Gateway lends nobody a place before others.
+
+use super::super::ports::withheld;
+use super::listeners::{self, Gateway};
+use super::references::{Referrer, parent};
+use super::settings::{Settings, without_parameters};
+use super::verdict::{CONTROLLER, Verdict, fault, since};
+use skiff_api::meta::{list_at, str_at};
+use skiff_view::{Document, Key, View};
+use std::collections::BTreeMap;
+
+/// The nodes' classes, and whether each is accepted.
+pub fn classes(view: &View) -> impl Iterator<Item = (&Document, Verdict)> {
+    let own = view.gateway_classes.values().filter(|class| class.json["spec"]["controllerName"] == CONTROLLER);
+    own.map(|class| (&**class, without_parameters(&class.json["spec"])))
+}
+
+/// Those of the nodes' classes with their ListenerSets, oldest first.
+pub fn all(view: &View) -> Vec<Gateway<'_>> {
+    let classes: BTreeMap<_, _> = classes(view).map(|(class, is)| (class.identity.key.name.as_str(), is)).collect();
+    let own = view.gateways.iter().filter_map(|(key, object)| {
+        let (spec, from) = (&object.json["spec"], Referrer { view, kind: "Gateway", key });
+        let class = classes.get(str_at(spec, &["gatewayClassName"]))?;
+        Some((key, Gateway::new(object, object, class.clone().and_then(|()| Settings::of(&from, spec)))))
+    });
+    let own: BTreeMap<_, _> = own.collect();
+    if own.is_empty() {
+        return Vec::new();
+    }
+    let mut all: Vec<_> = view.listener_sets.values().filter_map(|set| of_set(view, set, &own)).collect();
+    all.extend(own.into_values());
+    all.sort_by_cached_key(|one| (one.since(), one.is_set(), since(one.object)));
+    let (withheld, mut taken) = (withheld(view), BTreeMap::new());
+    for gateway in &mut all {
+        let object = gateway.object;
+        let specs = list_at(&object.json, &["spec", "listeners"]);
+        gateway.listeners = specs.iter().map(|spec| listeners::judge(view, gateway, spec, &withheld)).collect();
+        listeners::settle(gateway, &mut taken);
+    }
+    all
+}
+
+/// None where its parent is not the nodes'.
+fn of_set<'v>(view: &View, set: &'v Document, gateways: &BTreeMap<&Key, Gateway<'v>>) -> Option<Gateway<'v>> {
+    let from = Referrer { view, kind: "ListenerSet", key: &set.identity.key };
+    let (_, key) = parent(&set.json["spec"]["parentRef"], from.key).filter(|(kind, _)| *kind == "Gateway")?;
+    let gateway = gateways.get(&key)?;
+    let settings = if !from.is_among(&gateway.object.json["spec"]["allowedListeners"]["namespaces"], "None", &key) {
+        fault("NotAllowed", format!("the allowedListeners of the Gateway {key} are not for this namespace"))
+    } else if gateway.accepted.is_err() {
+        fault("ParentNotAccepted", format!("the Gateway {key} is not accepted; see its status"))
+    } else {
+        Ok(gateway.settings.clone())
+    };
+    Some(Gateway::new(set, gateway.object, settings))
+}

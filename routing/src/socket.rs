@@ -1,0 +1,34 @@
+//! A port of the nodes. TCP and UDP have numbers of their own, so a number alone does not say who has it.
+
+use std::fmt;
+use std::num::ParseIntError;
+use std::str::FromStr;
+
+/// Written `80` or `80/UDP`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Socket {
+    pub port: u16,
+    pub is_udp: bool,
+}
+
+impl Socket {
+    /// As Services and pods name it.
+    pub fn protocol(self) -> &'static str {
+        if self.is_udp { "UDP" } else { "TCP" }
+    }
+}
+
+impl fmt::Display for Socket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.port, if self.is_udp { "/UDP" } else { "" })
+    }
+}
+
+impl FromStr for Socket {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<Socket, ParseIntError> {
+        let of_udp = text.strip_suffix("/UDP");
+        Ok(Socket { port: of_udp.unwrap_or(text).parse()?, is_udp: of_udp.is_some() })
+    }
+}
