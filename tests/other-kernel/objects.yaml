@@ -8,6 +8,8 @@ spec:
     metadata: {labels: {app: web}}
     spec:
       terminationGracePeriodSeconds: 0
+      # An agent that restarts under emulation is silent for long; the scenario knows a pod by its name.
+      tolerations: [{operator: Exists}]
       containers:
       - name: c
         image: busybox:1

@@ -1,4 +1,4 @@
-//! SCTP through a Service and a policy, where the kernel has it: that of `tests/other-kernel` does.
+//! SCTP through a Service and a policy. Many kernels lack it, so this runs when it is asked for, as `tests/other-kernel/tests` does.
 
 use std::fs::File;
 use std::net::{IpAddr, SocketAddr};
@@ -33,10 +33,12 @@ fn reaches_the_service(from: &File) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "it needs a kernel with SCTP: tests/other-kernel/tests runs it"]
 async fn associations_are_led_and_refused() {
-    if !may_run("associations_are_led_and_refused") || open().is_err() {
-        return eprintln!("skipped: it needs a kernel with SCTP");
+    if !may_run("associations_are_led_and_refused") {
+        return;
     }
+    open().expect("a kernel with SCTP");
     let [one, two] = two_nodes("sctp", Overlay::Auto).await;
     let (a, b) = (pod(&one, "pod-a", vec![]).await, pod(&two, "pod-b", vec![]).await);
     let server = netns::inside_file(&a.namespace, open).unwrap().unwrap();
