@@ -56,7 +56,9 @@ impl Ledger {
         let mut out = std::fs::File::create(&fresh)?;
         out.write_all(&serde_json::to_vec(self)?)?;
         out.sync_all()?;
-        std::fs::rename(fresh, file)
+        std::fs::rename(fresh, file)?;
+        // A resource that a power cut took would be no plugin's, and who asks for it would start without.
+        std::fs::File::open(file.parent().unwrap_or(file))?.sync_all()
     }
 
     pub fn candidates(&self, pod: &str, resource: &str, healthy: &BTreeSet<String>) -> Candidates {

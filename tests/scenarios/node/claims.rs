@@ -88,7 +88,7 @@ impl DraPlugin for Driver {
 }
 
 /// It runs until the result is dropped.
-fn start(node: &Node) -> anyhow::Result<Runtime> {
+pub fn start(node: &Node) -> anyhow::Result<Runtime> {
     use std::os::fd::AsRawFd as _;
     let (runtime, dir) = (Runtime::new()?, node.data()?.join("agent/kubelet/plugins_registry"));
     fs::create_dir_all(&dir)?;
@@ -145,16 +145,14 @@ fn user(node: &Node, name: &str, claim: &str) -> anyhow::Result<()> {
     node.create(&pod)
 }
 
+/// How many claims the driver has prepared.
+pub fn prepared(node: &Node) -> usize {
+    let files = fs::read_dir(node.path("cdi")).into_iter().flatten().flatten();
+    files.filter(|file| file.path().extension().is_some_and(|end| end == "json")).count()
+}
+
 pub fn driver(node: &Node) -> anyhow::Result<()> {
     let event = |reason: &str, part: &str| node.says(&format!("/api/v1/events?fieldSelector=reason%3D{reason}"), part);
-    let prepared = || {
-        fs::read_dir(node.path("cdi"))
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter(|file| file.path().extension().is_some_and(|end| end == "json"))
-            .count()
-    };
     let (big, small) = ("big fast FromClaim lib r 77\n", "small fast lib r 77\n");
     ["library", "cold", "stuck"].into_iter().try_for_each(|name| fs::write(node.path(name), "lib"))?;
     let driver = start(node)?;
@@ -180,10 +178,10 @@ pub fn driver(node: &Node) -> anyhow::Result<()> {
     node.wrote("waits", big)?;
     let records = node.data()?.join("agent/claims.json");
     wait_until("two pods have claims", || Ok(serde_json::from_slice::<Vec<Value>>(&fs::read(&records)?)?.len() == 2))?;
-    ensure!(prepared() == 2 && node.path("cdi/shared.json").exists(), "{} claims are prepared", prepared());
+    ensure!(prepared(node) == 2 && node.path("cdi/shared.json").exists(), "{} claims are prepared", prepared(node));
 
     node.delete(PODS)?;
-    wait_until("all is unprepared", || Ok(prepared() == 0 && fs::read(&records)? == b"[]"))?;
+    wait_until("all is unprepared", || Ok(prepared(node) == 0 && fs::read(&records)? == b"[]"))?;
     drop(driver);
     node.until(CLAIMS, |all| {
         let first = &all["items"][0];

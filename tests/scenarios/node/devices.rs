@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use tokio::runtime::Runtime;
 use tonic::{Request, Response, Status};
 
-const RESOURCE: &str = "example.com/thing";
+pub const RESOURCE: &str = "example.com/thing";
 
 /// The file by which it tells containers that it has heard of their start.
 struct Plugin(PathBuf);
@@ -63,7 +63,7 @@ impl DevicePlugin for Plugin {
     }
 }
 
-async fn register(node: &Node, resource: &str) -> anyhow::Result<()> {
+pub async fn register(node: &Node, resource: &str) -> anyhow::Result<()> {
     let mut kubelet =
         RegistrationClient::connect(format!("unix://{}", node.path("plugins/kubelet.sock").display())).await?;
     kubelet
@@ -77,7 +77,7 @@ async fn register(node: &Node, resource: &str) -> anyhow::Result<()> {
 }
 
 /// It runs until the result is dropped.
-fn start(node: &Node) -> anyhow::Result<Runtime> {
+pub fn start(node: &Node) -> anyhow::Result<Runtime> {
     let runtime = Runtime::new()?;
     let listener = runtime.block_on(async { tokio::net::UnixListener::bind(node.path("plugins/own.sock")) })?;
     let incoming = stream::poll_fn(move |cx| listener.poll_accept(cx).map_ok(|(socket, _)| socket).map(Some));

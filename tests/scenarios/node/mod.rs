@@ -3,8 +3,10 @@
 mod claims;
 mod devices;
 mod own;
+mod records;
 mod survival;
 pub mod syncs;
+mod volumes;
 
 use crate::busybox;
 use crate::local::{Local, SKIFF, block_on, wait_until};
@@ -34,6 +36,7 @@ pub fn all() -> anyhow::Result<()> {
         survival::kills(&node).context("kills")?;
         devices::plugin(&node).context("devices")?;
         claims::driver(&node).context("claims of devices")?;
+        records::cut_at_each(&node).context("power cuts at the syncs of records")?;
         own::classes(&node).context("runtime classes")?;
         own::statics(&node).context("static pods")?;
         own::shutdown(&node).context("shutdown")
@@ -42,7 +45,7 @@ pub fn all() -> anyhow::Result<()> {
 }
 
 impl Node {
-    /// Its data lie on a disk in a file. That is mounted in a namespace which a sleeper holds, the "machine", and anew when there is none.
+    /// Its data lie on a disk in a file. That is mounted in a namespace which a sleeper holds, the "machine", and anew, with another boot id, when there is none.
     fn join(&self) -> anyhow::Result<()> {
         for dir in ["cdi", "data", "manifests", "out"] {
             std::fs::create_dir(self.path(dir))?;
@@ -50,7 +53,9 @@ impl Node {
         let made = std::process::Command::new("mkfs.ext4").arg("-q").arg(self.path("disk")).arg("64M").output()?;
         ensure!(made.status.success(), "mkfs.ext4: {made:?}");
         let script = r#"cd "$0"
-            [ -e machine ] || unshare --mount sh -ec 'mount -o loop disk data; sleep 9999 & echo $! >machine'
+            [ -e machine ] || unshare --mount sh -ec 'mount -o loop disk data
+                cd /proc/sys/kernel/random; cat uuid >"$OLDPWD/boot"; mount --bind "$OLDPWD/boot" boot_id; cd "$OLDPWD"
+                sleep 9999 & echo $! >machine'
             exec nsenter --mount --target "$(cat machine)" "$@""#;
         let (host, dir) = (&self.cluster.host, self.local.dir());
         self.local.file(syncs::SEEN, "")?;

@@ -13,8 +13,11 @@ use std::process::Command;
 
 /// Followed by the test's directory and the agent's command.
 pub const FLAG: &str = "--hold-syncs";
-/// The instants so far, a line each. Without this file the agent just runs.
+/// The instants so far, a line each. Without this file or the next the agent just runs.
 pub const SEEN: &str = "syncs";
+/// How many syncs may still pass: all, while it is empty. The one that does not is named in [`HELD`].
+pub const COUNTDOWN: &str = "countdown";
+pub const HELD: &str = "held";
 
 /// Becomes the agent, or its keeper, if the program was started for that.
 pub fn maybe_run() {
@@ -23,9 +26,9 @@ pub fn maybe_run() {
     if flag != FLAG {
         return;
     }
-    let (seen, mut agent) = (Path::new(dir).join(SEEN), Command::new(program));
+    let (dir, mut agent) = (Path::new(dir), Command::new(program));
     agent.args(arguments);
-    assert!(seen.exists(), "{}", agent.exec());
+    assert!(dir.join(SEEN).exists() || dir.join(COUNTDOWN).exists(), "{}", agent.exec());
     let (sender, listener) = std::sync::mpsc::channel();
     // The filter is this thread's, and its child's.
     std::thread::spawn(move || {
@@ -34,7 +37,8 @@ pub fn maybe_run() {
         unsafe { agent.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(nix::sys::signal::SIGKILL)?)) };
         panic!("the agent ended: {:?}", agent.status());
     });
-    hold(listener.recv().unwrap(), &seen).unwrap();
+    let hold = if dir.join(SEEN).exists() { hold_a_new_one } else { count_down };
+    hold(listener.recv().unwrap(), dir).unwrap();
     loop {
         std::thread::park();
     }
@@ -64,9 +68,38 @@ fn filter() -> i32 {
     listener as i32
 }
 
-/// Lets syncs pass until one is new.
-fn hold(listener: i32, seen: &Path) -> anyhow::Result<()> {
-    let (known, mut passed) = (fs::read_to_string(seen)?, Vec::new());
+fn hold_a_new_one(listener: i32, dir: &Path) -> anyhow::Result<()> {
+    let (known, mut passed) = (fs::read_to_string(dir.join(SEEN))?, Vec::new());
+    let new = pass_until(listener, |file| {
+        let nth = passed.iter().filter(|other| **other == file).count();
+        let instants = ["bare", "journal"].map(|how| format!("{how}: {file} {nth}\n"));
+        passed.push(file);
+        Ok(instants.into_iter().find(|one| !known.contains(one)))
+    })?;
+    tell(&dir.join(SEEN), &(known + &new))
+}
+
+fn count_down(listener: i32, dir: &Path) -> anyhow::Result<()> {
+    let held =
+        pass_until(listener, |file| match fs::read_to_string(dir.join(COUNTDOWN)).unwrap_or_default().parse() {
+            Ok(0_u32) => Ok(Some(file)),
+            Ok(left) => tell(&dir.join(COUNTDOWN), &(left - 1).to_string()).map(|()| None),
+            Err(_) => Ok(None),
+        })?;
+    tell(&dir.join(HELD), &held)
+}
+
+/// The test never reads half of it.
+fn tell(file: &Path, text: &str) -> anyhow::Result<()> {
+    fs::write(file.with_extension("new"), text)?;
+    Ok(fs::rename(file.with_extension("new"), file)?)
+}
+
+/// Lets syncs pass until `judge`, who hears what is synced, has something to say of one.
+fn pass_until(
+    listener: i32,
+    mut judge: impl FnMut(String) -> anyhow::Result<Option<String>>,
+) -> anyhow::Result<String> {
     loop {
         // SAFETY: it is numbers alone, and the kernel wants them zero.
         let mut call: libc::seccomp_notif = unsafe { std::mem::zeroed() };
@@ -82,13 +115,8 @@ fn hold(listener: i32, seen: &Path) -> anyhow::Result<()> {
             .skip_while(|word| *word != "data")
             .filter(|word| word.chars().all(char::is_alphabetic))
             .collect();
-        let file = words.join(" ");
-        let nth = passed.iter().filter(|other| **other == file).count();
-        let instants = ["bare", "journal"].map(|how| format!("{how}: {file} {nth}\n"));
-        passed.push(file);
-        if let Some(new) = instants.iter().find(|one| !known.contains(*one)) {
-            fs::write(seen.with_extension("new"), known + new)?;
-            return Ok(fs::rename(seen.with_extension("new"), seen)?);
+        if let Some(said) = judge(words.join(" "))? {
+            return Ok(said);
         }
         let go_on = libc::seccomp_notif_resp {
             id: call.id,

@@ -1,0 +1,124 @@
+//! A CSI driver whose one volume is a folder. It runs in the test, so it remembers through a power cut what it was asked for, as storage does.
+
+use super::Node;
+use crate::local::block_on;
+use serde_json::json;
+use skiff_volumes::csi::identity_server::{Identity, IdentityServer};
+use skiff_volumes::csi::node_server::{self, NodeServer};
+use skiff_volumes::csi::*;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use tokio::runtime::Runtime;
+use tonic::{Request, Response, Status};
+
+const DRIVER: &str = "folder.test";
+/// Its claim. The volume has a file `word`, which holds this too.
+pub const CLAIM: &str = "kept";
+
+type Answer<T> = Result<Response<T>, Status>;
+
+pub struct Driver {
+    dir: PathBuf,
+    /// Where it was asked to stage or publish, and not yet to undo that.
+    pub places: Mutex<BTreeSet<String>>,
+}
+
+impl Driver {
+    /// Runs a script on the node's machine, where `$0` is a place that the agent named.
+    async fn at(&self, place: &str, script: &str) -> Answer<Nothing> {
+        let machine = std::fs::read_to_string(self.dir.join("machine.outer"))?;
+        let mut shell = tokio::process::Command::new("nsenter");
+        shell.args(["--mount", "--target", &machine, "sh", "-ec", script]);
+        shell.arg(place.replace("/var/lib", &self.dir.join("data/agent").to_string_lossy()));
+        let output = shell.arg(self.dir.join(CLAIM)).output().await?;
+        match output.status.success() {
+            true => Ok(Nothing {}.into()),
+            false => Err(Status::internal(String::from_utf8_lossy(&output.stderr))),
+        }
+    }
+
+    async fn mount(&self, place: &str) -> Answer<Nothing> {
+        self.places.lock().unwrap().insert(place.into());
+        self.at(place, r#"[ -e "$0/word" ] || { mkdir -p "$0"; mount --no-mtab --bind "$1" "$0"; }"#).await
+    }
+
+    async fn unmount(&self, place: &str) -> Answer<Nothing> {
+        let done = self.at(place, r#"[ ! -e "$0/word" ] || umount --no-mtab "$0""#).await?;
+        self.places.lock().unwrap().remove(place);
+        Ok(done)
+    }
+}
+
+#[tonic::async_trait]
+impl Identity for Driver {
+    async fn get_plugin_info(&self, _: Request<Nothing>) -> Answer<GetPluginInfoResponse> {
+        Ok(GetPluginInfoResponse { name: DRIVER.into() }.into())
+    }
+
+    async fn get_plugin_capabilities(&self, _: Request<Nothing>) -> Answer<Capabilities> {
+        Ok(Capabilities::default().into())
+    }
+}
+
+#[tonic::async_trait]
+impl node_server::Node for Driver {
+    /// It stages.
+    async fn node_get_capabilities(&self, _: Request<Nothing>) -> Answer<Capabilities> {
+        Ok(Capabilities { capabilities: vec![Capability { rpc: Some(Numbered { number: 1 }) }] }.into())
+    }
+
+    async fn node_get_info(&self, _: Request<Nothing>) -> Answer<NodeGetInfoResponse> {
+        Ok(NodeGetInfoResponse { node_id: super::NAME.into(), ..Default::default() }.into())
+    }
+
+    async fn node_stage_volume(&self, request: Request<NodeStageVolumeRequest>) -> Answer<Nothing> {
+        self.mount(&request.get_ref().staging_target_path).await
+    }
+
+    async fn node_unstage_volume(&self, request: Request<NodeUnstageVolumeRequest>) -> Answer<Nothing> {
+        self.unmount(&request.get_ref().staging_target_path).await
+    }
+
+    async fn node_publish_volume(&self, request: Request<NodePublishVolumeRequest>) -> Answer<Nothing> {
+        // An agent that believes its records after a boot would leave out staging.
+        self.at(&request.get_ref().staging_target_path, r#"ls "$0/word""#).await?;
+        self.mount(&request.get_ref().target_path).await
+    }
+
+    async fn node_unpublish_volume(&self, request: Request<NodeUnpublishVolumeRequest>) -> Answer<Nothing> {
+        self.unmount(&request.get_ref().target_path).await
+    }
+
+    async fn node_get_volume_stats(&self, _: Request<NodeGetVolumeStatsRequest>) -> Answer<NodeGetVolumeStatsResponse> {
+        Err(Status::unimplemented("it is not among its capabilities"))
+    }
+
+    async fn node_expand_volume(&self, _: Request<NodeExpandVolumeRequest>) -> Answer<Nothing> {
+        Err(Status::unimplemented("it is not among its capabilities"))
+    }
+}
+
+/// It listens in the folder `sockets`, and runs until the runtime is dropped.
+pub fn start(node: &Node) -> anyhow::Result<(Runtime, Arc<Driver>)> {
+    std::fs::create_dir(node.path(CLAIM))?;
+    node.local.file(&format!("{CLAIM}/word"), CLAIM)?;
+    let (modes, size) = (["ReadWriteOnce"], json!({"storage": "1Mi"}));
+    let volume = json!({"accessModes": modes, "capacity": size, "csi": {"driver": DRIVER, "volumeHandle": CLAIM}});
+    let claim = json!({"accessModes": modes, "storageClassName": "", "resources": {"requests": size}});
+    for (path, name, spec) in [
+        ("/apis/storage.k8s.io/v1/csidrivers", DRIVER, json!({"attachRequired": false})),
+        ("/api/v1/persistentvolumes", CLAIM, volume),
+        ("/api/v1/namespaces/default/persistentvolumeclaims", CLAIM, claim),
+    ] {
+        block_on(node.cluster.api.post(path, &json!({"metadata": {"name": name}, "spec": spec})))?;
+    }
+    let runtime = Runtime::new()?;
+    let listener = runtime.block_on(async { tokio::net::UnixListener::bind(node.path("sockets/csi.sock")) })?;
+    let incoming =
+        futures_util::stream::poll_fn(move |cx| listener.poll_accept(cx).map_ok(|(socket, _)| socket).map(Some));
+    let driver = Arc::new(Driver { dir: node.local.dir.clone(), places: Mutex::default() });
+    let server = tonic::transport::Server::builder().add_service(IdentityServer::from_arc(driver.clone()));
+    runtime.spawn(server.add_service(NodeServer::from_arc(driver.clone())).serve_with_incoming(incoming));
+    Ok((runtime, driver))
+}
