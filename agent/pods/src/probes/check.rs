@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::{Container, HTTPGetAction, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use skiff_runtime::{ExecSpec, Pod as RuntimePod};
 use tokio::io::AsyncReadExt;
+use tokio::net::lookup_host;
 
 use crate::probes::netns;
 
@@ -149,17 +150,20 @@ async fn exec(target: &Target, command: &[String]) -> Result<String, String> {
     }
 }
 
-/// A connection to the pod, or to another host from inside it.
+/// A connection to the pod, or to another host from inside it. A name, which mostly is `localhost`, is resolved by the node.
 pub async fn connect(target: &Target, host: &str, port: u16) -> Result<tokio::net::TcpStream, String> {
-    let ip = if host.is_empty() {
-        target.ip
-    } else {
-        host.parse().map_err(|_| format!("the host {host:?} is not an IP address"))?
+    let addresses: Vec<_> = match host {
+        "" => vec![SocketAddr::new(target.ip, port)],
+        _ => lookup_host((host, port)).await.map_err(|error| format!("dial tcp: lookup {host}: {error}"))?.collect(),
     };
-    let address = SocketAddr::new(ip, port);
-    netns::connect(target.netns.as_deref(), address)
-        .await
-        .map_err(|error| format!("dial tcp {address}: connect: {}", words(&error)))
+    let mut why = format!("dial tcp: lookup {host}: no such host");
+    for address in addresses {
+        match netns::connect(target.netns.as_deref(), address).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => why = format!("dial tcp {address}: connect: {}", words(&error)),
+        }
+    }
+    Err(why)
 }
 
 fn words(error: &std::io::Error) -> String {

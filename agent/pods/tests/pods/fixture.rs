@@ -328,7 +328,7 @@ pub fn shell_image(store: &ImageStore) -> Result<(), Failed> {
     Ok(())
 }
 
-/// `skiff-echo PORT FILE`: answers every HTTP request with 200 while FILE exists, else with 503.
+/// `skiff-echo PORT FILE`: answers every HTTP request with 200 while FILE exists, else with 503; and prints it.
 pub fn maybe_echo() {
     use std::io::{Read, Write};
     let mut arguments = std::env::args();
@@ -344,6 +344,7 @@ pub fn maybe_echo() {
         if count == 0 {
             continue;
         }
+        print!("{}", String::from_utf8_lossy(&request[..count]));
         let status = if Path::new(&file).exists() { "200 OK" } else { "503 Service Unavailable" };
         let _ = write!(stream, "HTTP/1.1 {status}\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok");
     }

@@ -1,7 +1,9 @@
 //! What a pod's object asks for, as its programs and the kernel see it: weights, names, namespaces, device files, last words.
 
 use libtest_mimic::Failed;
+use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use serde_json::{Value, json};
+use skiff_pods::PodEvent;
 use skiff_runtime::cgroup::Cgroup;
 use skiff_runtime::{ContainerSpec, Device, PodSpec};
 
@@ -10,6 +12,8 @@ use super::fixture::{IMAGE, Node, Test, equal, once, script, with};
 pub const TESTS: &[Test] = &[
     ("given::classes_weigh_what_their_pods_do", classes_weigh_what_their_pods_do),
     ("given::what_programs_see", what_programs_see),
+    ("given::names_and_paths", names_and_paths),
+    ("given::paths_of_the_host_by_type", paths_of_the_host_by_type),
     ("given::devices_open_as_they_were_given", devices_open_as_they_were_given),
 ];
 
@@ -92,6 +96,66 @@ fn what_programs_see() -> Result<(), Failed> {
         node.until_event("pages", "OutOfhugepages-2Mi").await?;
         node.until_phase("words", "Failed").await?;
         equal(json!(node.status("words")).to_string().contains("\"message\":\"alas"), true)
+    })
+}
+
+fn names_and_paths() -> Result<(), Failed> {
+    with(async |node| {
+        let service =
+            json!({"metadata": {"name": "my-db"}, "spec": {"clusterIP": "10.43.0.7", "ports": [{"port": 5432}]}});
+        let service = std::sync::Arc::new(serde_json::from_value(service)?);
+        node.change(|desired| desired.services.insert(("default".into(), "my-db".into()), service));
+        let mounts =
+            json!([{"name": "v", "mountPath": "/v"}, {"name": "v", "mountPath": "/own", "subPathExpr": "of/$(WHO)"}]);
+        let own = json!({"env": [{"name": "WHO", "value": "me"}], "volumeMounts": mounts});
+        let on_host = json!({"hostNetwork": true, "dnsPolicy": "ClusterFirstWithHostNet"});
+        let link = "echo at $MY_DB_PORT";
+        for (name, spec, text, expect) in [
+            ("links", json!({}), link, "at tcp://10.43.0.7:5432\n"),
+            ("unlinked", json!({"enableServiceLinks": false}), link, "at\n"),
+            ("below", json!({}), "touch /own/file; echo /v/*/*/*", "/v/of/me/file\n"),
+            ("on-host", on_host, "head -n 1 /etc/resolv.conf", "nameserver 10.43.0.10\n"),
+        ] {
+            node.apply(name, once(&[script("c", text, own.clone())], spec));
+            node.until_phase(name, "Succeeded").await?;
+            node.until_log(name, "c", expect).await?;
+        }
+        let elsewhere = json!({"terminationMessagePath": "/tmp/last"});
+        node.apply("words", once(&[script("c", "echo farewell >/tmp/last", elsewhere)], json!({})));
+        node.until_phase("words", "Succeeded").await?;
+        equal(json!(node.status("words")).to_string().contains("\"message\":\"farewell"), true)
+    })
+}
+
+/// Each type is there in the container as what it is; and who names it for something else hears that.
+fn paths_of_the_host_by_type() -> Result<(), Failed> {
+    with(async |node| {
+        let _socket = std::os::unix::net::UnixListener::bind(node.dir.join("socket"))?;
+        for (name, kind, device) in [("char", SFlag::S_IFCHR, makedev(1, 3)), ("block", SFlag::S_IFBLK, makedev(7, 0))]
+        {
+            mknod(&node.dir.join(name), kind, Mode::S_IRUSR, device)?;
+        }
+        let pod = |kind: &str, path: &str, test: &str| {
+            let volume = json!({"name": "v", "hostPath": {"path": node.dir.join(path), "type": kind}});
+            once(&[script("c", &format!("test {test} /v"), json!({}))], json!({"volumes": [volume]}))
+        };
+        for (kind, path, test, other) in [
+            ("DirectoryOrCreate", "new/dir", "-d", "socket"),
+            ("Directory", "new/dir", "-d", "none"),
+            ("FileOrCreate", "new/file", "-f", "new"),
+            ("File", "new/file", "-f", "none"),
+            ("Socket", "socket", "-S", "new/file"),
+            ("CharDevice", "char", "-c", "block"),
+            ("BlockDevice", "block", "-b", "char"),
+        ] {
+            let [right, wrong] = ["right", "wrong"].map(|how| format!("{how}-{}", kind.to_lowercase()));
+            node.apply(&right, pod(kind, path, test));
+            node.apply(&wrong, pod(kind, other, test));
+            node.until_phase(&right, "Succeeded").await?;
+            let is_it = |event: &PodEvent| event.name == wrong && event.message.contains("hostPath type check failed");
+            node.until(&format!("{wrong} is told"), |news| news.events.iter().any(is_it)).await?;
+        }
+        Ok(())
     })
 }
 

@@ -9,6 +9,7 @@ use super::fixture::{Test, equal, once, ready, script, with};
 pub const TESTS: &[Test] = &[
     ("hostile::held_and_named", held_and_named),
     ("hostile::a_lasting_shortage_evicts_in_order", a_lasting_shortage_evicts_in_order),
+    ("hostile::too_few_process_ids", too_few_process_ids),
 ];
 
 fn held_and_named() -> Result<(), Failed> {
@@ -71,5 +72,18 @@ fn a_lasting_shortage_evicts_in_order() -> Result<(), Failed> {
         node.happened("NodeHasInsufficientMemory", "")?;
         equal(node.status("slow").reason.as_deref(), Some("Evicted"))?;
         equal(node.log("slow", "c", false).await?.as_str(), "up\nsaved\n")
+    })
+}
+
+fn too_few_process_ids() -> Result<(), Failed> {
+    with(async |node| {
+        node.apply("some", once(&[script("c", "exec sleep 1000", json!({}))], json!({})));
+        node.until_ready("some").await?;
+        node.stop_agent();
+        node.config.pressure.eviction_hard = "pid.available<1G".parse()?;
+        node.start_agent().await?;
+        node.until_phase("some", "Failed").await?;
+        node.happened("NodeHasInsufficientPID", "")?;
+        equal(node.status("some").message.is_some_and(|why| why.contains("low on resource: pids")), true)
     })
 }

@@ -10,6 +10,7 @@ mod kept;
 mod life;
 mod losses;
 mod mounts;
+mod probes;
 mod refused;
 mod restarts;
 mod streams;
@@ -34,6 +35,7 @@ fn main() {
         hostile::TESTS,
         losses::TESTS,
         mounts::TESTS,
+        probes::TESTS,
         refused::TESTS,
         restarts::TESTS,
         streams::TESTS,
