@@ -66,6 +66,8 @@ impl Rig<'_> {
     fn cut(&mut self, how: u32) -> anyhow::Result<()> {
         self.plugin = None;
         survival::cut(self.node, how)?;
+        // The kernel may close the old agent's socket later than its disk.
+        fs::remove_file(self.node.path("plugins/kubelet.sock"))?;
         [COUNTDOWN, HELD].into_iter().try_for_each(|file| self.node.local.file(file, "").map(drop))
     }
 
@@ -108,7 +110,9 @@ impl Rig<'_> {
         let has_run = !is_held();
         if has_run {
             node.delete(&path)?;
-            wait_until("all is undone", || Ok(is_held() || self.is_undone()?))?;
+            let ledger = node.data()?.join("agent/devices.json");
+            let is_free = || anyhow::Ok(!fs::read_to_string(&ledger)?.contains("holder"));
+            wait_until("all is undone", || Ok(is_held() || self.is_undone()? && is_free()?))?;
         }
         let held = node.read(HELD);
         self.cut(how)?;
