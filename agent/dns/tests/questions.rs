@@ -98,8 +98,12 @@ async fn one_client_does_not_take_all_of_upstream() {
     let flood = UdpSocket::bind("127.0.0.2:0").await.unwrap();
     for n in 0..600 {
         flood.send_to(&question(&format!("n{n}.example.com.")), at).await.unwrap();
+        // What is answered was read with all before it. At once, many of them would be dropped by the kernel, and the neighbour's question with them.
+        if n % 50 == 49 {
+            ask_udp(at, "web.default.svc.cluster.local.").await;
+        }
     }
-    // Once its share is used up it is told so; that is how we know that the flood has arrived.
+    // Once its share is used up it is told so.
     let mut buffer = [0; 4096];
     let length = tokio::time::timeout(Duration::from_secs(5), flood.recv(&mut buffer)).await.unwrap().unwrap();
     assert_eq!(Message::from_vec(&buffer[..length]).unwrap().metadata.response_code, ResponseCode::ServFail);
