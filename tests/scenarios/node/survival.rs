@@ -76,8 +76,10 @@ pub fn cut(node: &Node, how: u32) -> anyhow::Result<()> {
     drop(disk);
     end([helpers(node, ""), vec![Pid::from_raw(node.machine()?)]].concat());
     std::fs::remove_file(node.path("machine"))?;
+    // With the machine's mounts gone, the kernel shows only what of the path is below its file system's root.
+    let end_of_path = format!("/{}/disk", node.local.dir.file_name().unwrap_or_default().display());
     let has_it = |device: &PathBuf| {
-        std::fs::read_to_string(device.join("loop/backing_file")).is_ok_and(|file| file.starts_with(node.local.dir()))
+        std::fs::read_to_string(device.join("loop/backing_file")).is_ok_and(|file| file.contains(&end_of_path))
     };
     wait_until("the disk is let go", || {
         // One that was only just forked had no name yet.
