@@ -42,7 +42,7 @@ fn pod(name: &str, node: &str, image: &str, script: &str, more: &str) -> String 
         "apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}}}\nspec:\n  nodeName: {node}\n  restartPolicy: Never\n  \
          volumes: [{{name: data, emptyDir: {{}}}}]\n  containers: [{{name: c, image: '{image}', imagePullPolicy: {policy}, \
          command: [sh, -c, '{script}'], volumeMounts: [{{name: data, mountPath: /data}}]{more}}}]\n",
-        policy = if name == "again" { "Never" } else { "IfNotPresent" },
+        policy = if name.starts_with("again") { "Never" } else { "IfNotPresent" },
     )
 }
 
@@ -60,7 +60,9 @@ pub fn nodes() -> anyhow::Result<()> {
     disk(&k)?;
     room(&k)?;
     join(&local, "a3", &["--eviction-hard=memory.available<100Ti"])?;
-    memory(&k)
+    memory(&k)?;
+    join(&local, "a4", &[THRESHOLDS, "--image-gc-high-threshold=60", "--image-gc-low-threshold=55"])?;
+    collected(&k)
 }
 
 /// A disk that fills up.
@@ -107,6 +109,26 @@ fn room(k: &Kubectl<'_>) -> anyhow::Result<()> {
         k.until(&format!("get pod {name} {ENDED}"), |said| said.starts_with("Succeeded"))?;
     }
     k.says("exec calm -- cat /data/mine", &["1"]).map(drop)
+}
+
+/// Long before a disk is short, the image goes that nobody uses, and no other.
+fn collected(k: &Kubectl<'_>) -> anyhow::Result<()> {
+    let both = [pod("filler", "a4", IMAGE, "sleep 4000", ""), pod("brief", "a4", ONCE, "true", "")];
+    k.pipe("apply -f -", &both.join("---\n"))?;
+    k.says("wait --for=condition=Ready pod/filler --timeout=60s", &["condition met"])?;
+    k.until(&format!("get pod brief {ENDED}"), |said| said.starts_with("Succeeded"))?;
+    k.run("delete pod brief")?;
+    let df = "set -- $(df -k /data | tail -n 1)";
+    k.run(&format!("exec filler -- sh -c '{df}; dd if=/dev/zero of=/data/some bs=1k count=$(($2 * 63 / 100 - $3))'"))?;
+    let used_percent = format!("exec filler -- sh -c '{df}; echo $(($3 * 100 / $2))'");
+    k.until(&used_percent, |said| said.trim().parse().is_ok_and(|percent: u8| percent < 55))?;
+    k.pipe("apply -f -", &pod("again-later", "a4", ONCE, "true", ""))?;
+    k.will_say("describe pod again-later", &["ErrImageNeverPull"])?;
+    k.pipe("apply -f -", &pod("again-in-use", "a4", IMAGE, "true", ""))?;
+    k.until(&format!("get pod again-in-use {ENDED}"), |said| said.starts_with("Succeeded"))?;
+    let events = k.run("get events --field-selector involvedObject.name=a4")?;
+    ensure!(!events.contains("NodeHasDiskPressure"), "{events}");
+    Ok(())
 }
 
 /// A node that never has memory enough: who asked for some is taken in, and has to go for taking more.

@@ -5,6 +5,7 @@ use crate::kubectl::Kubectl;
 use crate::local::{Local, wait_until};
 use crate::workloads::{IMAGE, begin, end};
 use anyhow::ensure;
+use serde_json::json;
 
 /// Each member of a StatefulSet finds its own data again.
 pub fn stateful(local: &Local) -> anyhow::Result<()> {
@@ -130,6 +131,41 @@ pub fn other_sources(local: &Local) -> anyhow::Result<()> {
         std::fs::remove_dir_all(local.dir.join(name))?;
     }
     Ok(())
+}
+
+/// A claim chooses its volume by labels, one pod at a time has it, and what was written outlives the claim.
+pub fn chosen_and_retained(local: &Local) -> anyhow::Result<()> {
+    busybox::named(local, IMAGE)?;
+    let k = Kubectl::newest(local, "retained")?;
+    k.run("create namespace retained")?;
+    // Without the selector the smaller one would be taken.
+    for (name, size) in [("plain", "1Mi"), ("wanted", "2Mi")] {
+        let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name, "labels": {"is": name}},
+            "spec": {"capacity": {"storage": size}, "accessModes": ["ReadWriteOncePod"], "storageClassName": "kept",
+                "persistentVolumeReclaimPolicy": "Retain", "hostPath": {"path": local.dir.join(name)}}});
+        k.pipe("apply -f -", &volume.to_string())?;
+        k.will_say(&format!("get pv {name}"), &["Available"])?;
+    }
+    let chooses = "storageClassName: kept\n  selector: {matchLabels: {is: wanted}}";
+    k.pipe("apply -f -", &claim("single", "ReadWriteOncePod", chooses))?;
+    k.will_say("get pvc single", &["Bound", "wanted"])?;
+
+    k.pipe("apply -f -", &readers("single"))?;
+    let holder = || {
+        let waiting = "get pods -o 'jsonpath={.items[*].status.conditions[*].message}'";
+        k.until(waiting, |said| said.matches("the same name and ReadWriteOncePod access mode").count() == 3)?;
+        k.until("get pods --field-selector status.phase=Running -o name", |pods| pods.lines().count() == 1)
+    };
+    let first = holder()?;
+    k.run(&format!("exec {first} -- sh -c 'echo kept > /data/file'"))?;
+    k.run(&format!("delete {first}"))?;
+    k.says(&format!("exec {} -- cat /data/file", holder()?), &["kept"])?;
+
+    end(&k, "retained")?;
+    k.will_say("get pv wanted", &["Released", "retained/single"])?;
+    k.run("delete pv plain wanted")?;
+    ensure!(std::fs::read_to_string(local.dir.join("wanted/file"))? == "kept\n", "the volume's data went with it");
+    Ok(std::fs::remove_dir_all(local.dir.join("wanted"))?)
 }
 
 fn claim(name: &str, mode: &str, more: &str) -> String {

@@ -331,6 +331,32 @@ pub fn logs(local: &Local) -> anyhow::Result<()> {
     local.run(&["delete", "pod", "talker-fast"]).map(drop)
 }
 
+/// Who follows a log gets every line while the node begins one file after the other.
+pub fn rotated_logs(local: &Local) -> anyhow::Result<()> {
+    // Two and a half files of 10 MiB.
+    const LINES: usize = 25_000;
+    let lines = format!("seq 1 {LINES} | sed s/$/{}/", "-".repeat(1000));
+    busybox::pod(
+        local,
+        "rotor",
+        &format!("echo 0; until [ -e /tmp/go ]; do sleep 0.1; done; {lines}; sleep 1000"),
+        "",
+    )?;
+    let mut running = kubectl::Kubectl::newest(local, "default")?.spawn("logs -f rotor")?;
+    let mut out = BufReader::new(running.0.stdout.take().context("an output")?).lines();
+    for expect in 0..=LINES {
+        let line = out.next().with_context(|| format!("the log ends before line {expect}"))??;
+        ensure!(line.trim_end_matches('-') == expect.to_string(), "line {expect} is {line:?}");
+        if expect == 0 {
+            local.run(&["exec", "rotor", "--", "touch", "/tmp/go"])?;
+        }
+    }
+    let place =
+        local.run(&["get", "pod", "rotor", "-o", "jsonpath={.spec.nodeName}/logs/default_rotor_{.metadata.uid}"])?;
+    ensure!(local.dir.join(&place).join("c/0.log.2").exists(), "the log in {place} was not rotated twice");
+    local.run(&["delete", "pod", "rotor"]).map(drop)
+}
+
 /// A forwarded port: much both ways at once, a connection that is not read beside one that is, and a client that goes.
 pub fn port_forward(local: &Local) -> anyhow::Result<()> {
     target(local)?;
