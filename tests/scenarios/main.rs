@@ -22,6 +22,7 @@ mod images;
 mod javascript_client;
 mod kube_client;
 mod kubectl;
+mod last_words;
 mod local;
 mod local_storage;
 mod long_day;
@@ -158,6 +159,7 @@ fn main() {
         work("workloads: autoscaler", workloads::autoscaler),
         work("workloads: preemption", workloads::preemption),
         work("storage: stateful", storage::stateful),
+        real("pods: last_words_arrive", last_words::arrive),
         real("policies: who_reaches_whom", policies::matrix),
         real("policies: always_in_force", policies::always),
         real("policies: a_thousand", policies::many),

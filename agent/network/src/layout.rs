@@ -9,9 +9,10 @@
 //! nat postrouting  ->  postrouting:          a pod that meets itself       source: the node
 //!                                            marked, to another node       masquerade
 //!                                            from a pod, out of the cluster  masquerade
+//! filter prerouting (`departed`)                TCP under way to a pod that is gone    reset
 //! ```
 //!
-//! nat chains see only a connection's first packet, so none of this is paid by the others, and `refuse` may stand here too.
+//! nat chains see only a connection's first packet, so the others pay for the last line alone, and `refuse` may stand here too.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -47,6 +48,8 @@ pub const MARK: u32 = 0x4000;
 const PREROUTING: &str = "prerouting";
 const SERVICES: &str = "services";
 const POSTROUTING: &str = "postrouting";
+const DEPARTED: &str = "departed";
+const SYN: u8 = 0x02;
 /// nft's number for a type, and the bytes that it takes among others.
 const PROTOCOL: (u32, u32) = (12, 4);
 /// That of a mark: nft joins no plain integers.
@@ -100,6 +103,29 @@ pub fn base(batch: &mut Batch, ranges: &Ranges, cluster: &[Cidr], node_ip: IpAdd
         batch.add_rule(name, &[Expr::Verdict(Verdict::Jump(SERVICES.to_owned()))]);
     }
     postrouting(batch, ranges, cluster, node_ip);
+}
+
+/// Resets the connections of pods that are gone, as their own kernel would have. "No route" does not end one (RFC 1122, 4.2.3.9): its client would wait for
+/// minutes, the client's node would go on tracking it, and send the next connection from the same port where this one went.
+pub fn departed(batch: &mut Batch, own_range: Cidr) {
+    // After translation.
+    let hook = Hook { kind: Kind::Filter, number: 0, priority: 0, device: None, drop: false };
+    batch.add_chain(&Chain { name: DEPARTED.to_owned(), hook: Some(hook) });
+    let mut rule = Expr::within(Load::Destination, own_range, true);
+    rule.extend([
+        Expr::Load(Load::Destination, REG_1),
+        Expr::Load(Load::Destination, batch.family().behind(REG_1)),
+        Expr::NotInSet(OWN_PODS.to_owned(), REG_1),
+        Expr::Load(Load::Protocol, REG_1),
+        Expr::Equal(REG_1, vec![6]),
+        Expr::Load(Load::TcpFlags, REG_1),
+        Expr::only(REG_1, &[SYN]),
+        Expr::Equal(REG_1, vec![0]),
+        Expr::Load(Load::DestinationKind, REG_1),
+        Expr::NotEqual(REG_1, u32::from(libc::RTN_LOCAL).to_ne_bytes().to_vec()),
+        Expr::RejectTcp,
+    ]);
+    batch.add_rule(DEPARTED, &rule);
 }
 
 /// Policies let in by addresses: nobody may send by one that is not its own.

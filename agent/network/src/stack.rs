@@ -245,6 +245,10 @@ impl Stack {
                 batch.add_table();
                 batch.delete_table();
                 layout::base(&mut batch, &self.ranges, &self.cluster, self.node_ip);
+                // A plugin may give addresses of the range to more than our pods.
+                if !self.plugins {
+                    layout::departed(&mut batch, self.ranges.pods);
+                }
                 own.for_each(|(set, key)| batch.add_elements(set, &[(key, Data::None)]));
                 change(&mut batch, &Program::default(), &program);
                 nft.commit("make the nftables table skiff", batch)?;

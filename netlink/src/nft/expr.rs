@@ -26,6 +26,8 @@ pub enum Load {
     Protocol,
     /// Of TCP, UDP or SCTP, in network byte order.
     DestinationPort,
+    /// One byte of a TCP header (RFC 9293, 3.1).
+    TcpFlags,
     Mark,
     /// The state of its connection as a bit set in this machine's byte order.
     ConnectionState,
@@ -240,6 +242,7 @@ fn write_load(load: Load, register: u32, family: Family, named: &mut Writer<'_>)
         Load::Source => payload(NETWORK, source, bytes),
         Load::Destination => payload(NETWORK, source + bytes, bytes),
         Load::DestinationPort => payload(TRANSPORT, 2, 2),
+        Load::TcpFlags => payload(TRANSPORT, 13, 1),
         Load::Protocol | Load::Mark | Load::InputName | Load::OutputName => named("meta", &|data| {
             let key = match load {
                 Load::Protocol => META_L4PROTO,

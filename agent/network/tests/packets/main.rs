@@ -248,6 +248,35 @@ async fn a_port_that_was_used_towards_a_dead_endpoint_is_good_again() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn connections_end_with_their_pod_and_leave_their_ports_good() {
+    if !may_run("connections_end_with_their_pod_and_leave_their_ports_good") {
+        return;
+    }
+    let [one, two] = two_nodes("departed", Overlay::Auto).await;
+    let (client, heir) = (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await);
+    serve(&heir.namespace, 8080, "heir");
+    for node in [&one, &two] {
+        let leaving = pod(node, "pod-c", vec![]).await;
+        serve(&leaving.namespace, 8080, "leaving");
+        one.network.set_services(service(&[leaving.ip], Protocol::Tcp, None, None)).await.unwrap();
+        let mut late = netns::inside_file(&client.namespace, || TcpStream::connect((SERVICE, 80))).unwrap().unwrap();
+        late.read_to_end(&mut Vec::new()).unwrap();
+        let port = late.local_addr().unwrap().port();
+        one.network.set_services(service(&[heir.ip], Protocol::Tcp, None, None)).await.unwrap();
+        one.network.settle().await.unwrap();
+        node.network.detach("pod-c").await.unwrap();
+        drop(late);
+        let is_closed = || nodes::sh(&client.namespace, "ss -Htn state last-ack").is_empty();
+        nodes::until("the client's FIN is answered", is_closed);
+        let answer = ask_from(&client.namespace, port, (SERVICE, 80)).unwrap();
+        assert!(answer.starts_with("heir "), "{answer}");
+    }
+    for node in [&one, &two] {
+        node.network.teardown().await.unwrap();
+    }
+}
+
 #[tokio::test]
 async fn udp_follows_its_endpoints_and_dns_stays_here() {
     if !may_run("udp_follows_its_endpoints_and_dns_stays_here") {

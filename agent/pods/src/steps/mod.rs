@@ -3,6 +3,7 @@
 pub mod equip;
 pub mod images;
 pub mod kill;
+pub mod linger;
 pub mod mounts;
 pub mod prepare;
 pub mod pull;

@@ -20,7 +20,7 @@ use crate::spec::critical::is_static;
 use crate::spec::fields::Situation;
 use crate::spec::huge_pages;
 use crate::spec::translate::{PodPaths, host_ports, identity, pod_spec};
-use crate::steps::{mounts, sizes};
+use crate::steps::{linger, mounts, sizes};
 use crate::storage::atomic;
 use crate::storage::files;
 use crate::storage::fs_group::give;
@@ -98,10 +98,14 @@ pub async fn attach(ctx: &Context, pod: &Pod, made: &RuntimePod) -> Result<Vec<I
 
 /// Removes processes, namespaces and wires.
 pub async fn tear_down(ctx: &Context, pod: &Pod, made: Option<RuntimePod>) -> Result<(), String> {
+    let is_wired = pod.spec.as_ref().is_none_or(|spec| spec.host_network != Some(true));
     if let Some(made) = made {
+        if is_wired {
+            linger::until_delivered(&made).await;
+        }
         made.delete().await.map_err(|error| error.to_string())?;
     }
-    if pod.spec.as_ref().is_none_or(|spec| spec.host_network != Some(true)) {
+    if is_wired {
         ctx.deps.network.detach(identity(pod).uid).await?;
     }
     mounts::tear_down(ctx, pod).await
