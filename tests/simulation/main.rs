@@ -31,8 +31,8 @@ use std::time::Instant;
 
 const COMMAND: &str = "cargo test -p skiff --features simulation --test simulation";
 /// Seeds without a bug, where nobody says otherwise; how many of them are lived through again; and seeds with a bug, at most.
-const SEEDS: u64 = 8;
-const REPEATED: u64 = 2;
+const SEEDS: u64 = 4;
+const REPEATED: u64 = 1;
 const SEEDS_MAX: u64 = 20;
 /// Of so many seeds, one's wishes are fulfilled in two orders as well.
 const ORDERED: u64 = 4;

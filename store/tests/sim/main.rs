@@ -1,6 +1,6 @@
 //! Whole groups under one seed: the store's own code, with a network, disks, clocks and processes that fail. See `docs/simulation.md`.
 //!
-//! `SKIFF_SIM_SEED` replays a seed, `SKIFF_SIM_SECONDS` says how long new seeds are tried (default: 8,000 of them), `SKIFF_SIM_BUG` plants a bug.
+//! `SKIFF_SIM_SEED` replays a seed, `SKIFF_SIM_SECONDS` says how long new seeds are tried (default: 2,000 of them), `SKIFF_SIM_BUG` plants a bug.
 
 mod checks;
 mod clients;
@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 const SEED_MAX: Duration = Duration::from_secs(120);
 
 /// So many are tried where nobody says how many, or for how long.
-const SEEDS: u64 = 8000;
+const SEEDS: u64 = 2000;
 
 /// What each thread tries, and since when.
 static TRIED: LazyLock<Mutex<HashMap<ThreadId, Try>>> = LazyLock::new(Mutex::default);

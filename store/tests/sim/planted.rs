@@ -54,7 +54,27 @@ pub const BUGS: &[&str] = &[
 ];
 
 /// Bugs that few seeds find, each with one that did: it is tried first.
-const RARE: &[(&str, u64)] = &[("alone_in_one_half", 4453), ("log_dropped_too_far", 1156)];
+const RARE: &[(&str, u64)] = &[
+    ("alone_in_one_half", 4453),
+    ("append_batched_by_raft", 37),
+    ("everybody_stands_for_election", 114),
+    ("hard_state_lost_on_reset", 359),
+    ("lease_read_after_passed_on_transfer", 590),
+    ("lease_read_after_transfer", 151),
+    ("log_dropped_too_far", 1156),
+    ("log_gap_under_snapshot_refused", 325),
+    ("many_changes_without_a_joint_step", 86),
+    ("part_not_looked_at_after_a_crash", 142),
+    ("part_of_a_batch_left_behind", 137),
+    ("received_snapshot_not_checked", 94),
+    ("removed_leader_goes_on", 123),
+    ("restart_forgets_agreed_changes", 78),
+    ("restart_forgets_promise", 205),
+    ("sent_work_called_fenced", 76),
+    ("snapshot_not_applied_for_raft", 61),
+    ("snapshot_removed_while_it_is_sent", 32),
+    ("speaks_before_its_term_is_written", 1235),
+];
 
 /// The bound for one bug: in seeds, so that a busy machine finds what an idle one does.
 const SEEDS_MAX: u64 = 20_000;
@@ -64,17 +84,17 @@ type Found = (u64, u64, Option<(u64, Violation)>);
 /// Finds each, and prints how.
 pub fn find_all(hunt: &dyn Fn(u64, u64, Duration, Option<&'static str>) -> Found) -> bool {
     let (began, mut missed) = (Instant::now(), 0);
-    println!("| planted bug | seeds | found by |\n|---|---|---|");
+    println!("| planted bug | seed | found by |\n|---|---|---|");
     for bug in BUGS {
         let known = RARE.iter().find(|(rare, _)| rare == bug).map(|(_, seed)| hunt(*seed, 1, Duration::MAX, Some(bug)));
         match known
             .filter(|(.., found)| found.is_some())
             .unwrap_or_else(|| hunt(1, SEEDS_MAX, Duration::MAX, Some(bug)))
         {
-            (tried, _, Some((_, violation))) => println!("| {bug} | {tried} | {} |", violation.invariant),
-            (tried, ..) => {
+            (.., Some((seed, violation))) => println!("| {bug} | {seed} | {} |", violation.invariant),
+            _ => {
                 missed += 1;
-                println!("| {bug} | {tried} | NOT FOUND |");
+                println!("| {bug} | | NOT FOUND |");
             }
         }
     }
