@@ -36,7 +36,7 @@ pub const BUGS: &[(&str, Play, u64)] = &[
     ("one_pod_too_many", Anything, 15),
     ("open_claims_not_shared", Claims, 6),
     ("orphans_keep_their_owner", Anything, 5),
-    ("other_owners_forgotten", Anything, 1),
+    ("other_owners_forgotten", Anything, 2),
     ("owner_not_checked", Anything, 3),
     ("parallelism_ignored", Jobs, 1),
     ("plans_from_an_old_view", Anything, 1),

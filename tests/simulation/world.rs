@@ -141,7 +141,7 @@ impl World {
         // The last of what a server makes by itself.
         let slices = clients::kind("discovery.k8s.io", "endpointslices");
         while admin.find(&slices, "default", "kubernetes").await.ok().flatten().is_none() {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
         let flows = clients::kind("flowcontrol.apiserver.k8s.io", "flowschemas");
         let is_told = |flow: &serde_json::Value| flow["status"]["conditions"].is_array();
