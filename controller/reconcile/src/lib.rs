@@ -78,6 +78,7 @@ pub use account::{MANAGER, account};
 pub use action::{Action, Context, EventNote, Liveness, NodeLiveness, Plan, PodRange, Reached, Settings};
 pub use controller::{Controller, Reads};
 pub use controllers::CONTROLLERS;
+pub use nodes::NODE_LOST;
 pub use order::lines;
 pub use outside::{acme, gateway};
 pub use questions::questions;

@@ -198,6 +198,10 @@ impl Run {
             &format!("{pods} pods of {} Deployments made, bound, and at their nodes", shares.len()),
             format!("{:.2} s, {:.0}/s", bound.as_secs_f64(), rate(bound)),
         );
+        table.once(
+            "  pods whose node was taken for lost meanwhile",
+            counts.spoken_for.load(Ordering::Relaxed).to_string(),
+        );
         self.note(table, "  until their Deployments say that all are Ready", ready, &format!(", {:.0}/s", rate(ready)))
     }
 

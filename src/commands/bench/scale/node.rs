@@ -32,6 +32,8 @@ pub struct Counts {
     pub settled: AtomicUsize,
     /// Pods that nodes have.
     pub pods: AtomicUsize,
+    /// How often a pod was said not to be ready because its node's beats came late.
+    pub spoken_for: AtomicUsize,
     /// How often a node was told of an EndpointSlice.
     pub slices: watch::Sender<usize>,
     /// Bytes of the objects that nodes were told.
@@ -187,6 +189,7 @@ fn hear(pods: &mut Pods, news: &News, common: &Common) -> anyhow::Result<Vec<Up>
         if outcome.went {
             counts.pods.fetch_sub(1, Ordering::Relaxed);
         }
+        counts.spoken_for.fetch_add(outcome.spoken_for.into(), Ordering::Relaxed);
         if let Some(probe) = outcome.probe {
             let _ = common.probes.send((probe, at));
         }

@@ -5,6 +5,7 @@ use serde::Deserialize;
 use serde_json::json;
 use skiff_proto::fleet as pb;
 use skiff_proto::fleet::from_agent::Message as Up;
+use skiff_reconcile::NODE_LOST;
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 
@@ -17,6 +18,21 @@ struct Pod {
     metadata: Metadata,
     #[serde(default)]
     spec: Spec,
+    #[serde(default)]
+    status: Status,
+}
+
+#[derive(Default, Deserialize)]
+struct Status {
+    #[serde(rename = "podIP")]
+    address: Option<String>,
+    #[serde(default)]
+    conditions: Vec<Condition>,
+}
+
+#[derive(Deserialize)]
+struct Condition {
+    reason: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -49,6 +65,8 @@ pub struct Outcome {
     pub came: bool,
     /// The node has this pod no more.
     pub went: bool,
+    /// The control plane took the node for lost, and said that this pod is not ready.
+    pub spoken_for: bool,
     /// The value of the label [`PROBE`], where it is there.
     pub probe: Option<String>,
 }
@@ -68,7 +86,7 @@ impl Pods {
         Pods { subnet: parsed, ..Pods::default() }
     }
 
-    /// Takes in an object; only pods matter. The same one again is told nothing of: what was reported holds.
+    /// Takes in an object; only pods matter. The same one again is told nothing of: what was reported holds, unless the control plane has spoken for the node.
     ///
     /// # Errors
     /// It is a pod that cannot be read.
@@ -86,11 +104,13 @@ impl Pods {
         let before = self.known.insert(object.uid.clone(), ends);
         outcome.came = before.is_none();
         outcome.probe = pod.metadata.labels.get(PROBE).cloned();
+        outcome.spoken_for = pod.status.conditions.iter().any(|one| one.reason.as_deref() == Some(NODE_LOST));
         let (namespace, name, uid) = (object.namespace.clone(), object.name.clone(), object.uid.clone());
         outcome.report = match (before, ends) {
             (None | Some(false), true) => Some(Up::PodGone(pb::PodGone { namespace, name, uid })),
-            (None, false) => {
-                let status_json = self.running(&pod.spec, now).to_string().into();
+            (_, false) if outcome.came || outcome.spoken_for => {
+                let address = pod.status.address.or_else(|| self.address());
+                let status_json = Self::running(&pod.spec, address, now).to_string().into();
                 Some(Up::PodStatus(pb::PodStatus { namespace, name, uid, status_json }))
             }
             _ => None,
@@ -98,10 +118,9 @@ impl Pods {
         Ok(outcome)
     }
 
-    /// The status of a pod that runs and is ready, with an address of the node's range.
-    fn running(&mut self, spec: &Spec, now: Timestamp) -> serde_json::Value {
+    /// The status of a pod that runs and is ready.
+    fn running(spec: &Spec, address: Option<String>, now: Timestamp) -> serde_json::Value {
         let now = skiff_api::meta::format_time(now);
-        let address = self.address();
         let conditions: Vec<_> = ["PodReadyToStartContainers", "Initialized", "ContainersReady", "Ready"]
             .map(|kind| json!({"type": kind, "status": "True", "lastProbeTime": null, "lastTransitionTime": now}))
             .into();
@@ -166,6 +185,9 @@ mod tests {
         check("new", object("pods", "a", live.clone()), "runs at 10.42.1.2", true, false, None);
         check("the next", object("pods", "b", live.clone()), "runs at 10.42.1.3", true, false, None);
         check("told again", object("pods", "a", live), "", false, false, None);
+        let status = json!({"podIP": "10.42.1.2", "conditions": [{"type": "Ready", "reason": NODE_LOST}]});
+        let lost = json!({"metadata": {"name": "p"}, "spec": spec, "status": status});
+        check("the node was silent", object("pods", "a", lost), "runs at 10.42.1.2", false, false, None);
         check("changed", object("pods", "a", probed), "", false, false, Some("7"));
         check("is deleted", object("pods", "a", ends.clone()), "gone", false, false, None);
         check("still", object("pods", "a", ends.clone()), "", false, false, None);
