@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 /// A container orchestrator that speaks the Kubernetes API, in one binary.
 #[derive(Parser)]
-#[command(name = "skiff", version, propagate_version = true)]
+#[command(name = "skiff", version = env!("SKIFF_VERSION"), propagate_version = true)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,

@@ -191,7 +191,7 @@ impl Machine {
             "nodeInfo": {
                 "architecture": arch, "operatingSystem": "linux", "osImage": self.os, "kernelVersion": self.kernel,
                 "bootID": self.boot_id, "machineID": self.machine_id, "systemUUID": self.machine_id,
-                "containerRuntimeVersion": format!("skiff://{}", env!("CARGO_PKG_VERSION")),
+                "containerRuntimeVersion": concat!("skiff://", env!("SKIFF_VERSION")),
                 "kubeletVersion": format!("v1.36.0+skiff-{}", env!("CARGO_PKG_VERSION")), "kubeProxyVersion": "",
             },
             "daemonEndpoints": {"kubeletEndpoint": {"Port": 0}},
