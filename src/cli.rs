@@ -5,6 +5,7 @@ use crate::process::{block_on, block_on_this_thread, go_along, go_first, log_to_
 use crate::workload::{load, web};
 use anyhow::Context as _;
 use clap::{Parser, Subcommand};
+use skiff_runtime::cgroup::handover;
 use std::process::ExitCode;
 
 /// A container orchestrator that speaks the Kubernetes API, in one binary.
@@ -24,6 +25,9 @@ pub(crate) enum Command {
     Server(Box<run::ServerArgs>),
     Agent(Box<run::AgentArgs>),
     NodeShutdown(crate::agent::shutdown::ShutdownArgs),
+    /// Let systemd restart a unit whose cgroup holds pods of a release before 0.2 (for ExecStopPost)
+    #[command(hide = true)]
+    ReleaseCgroup,
     Build(build::BuildArgs),
     Container(container::ContainerArgs),
     #[command(flatten)]
@@ -57,6 +61,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
             // Whatever a server writes is its own: keys, every object, images.
             nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
             log_to_stderr();
+            restore_cgroup_limits();
             go_first();
             block_on(2, crate::server::run(args.options()?))?;
         }
@@ -64,10 +69,12 @@ pub fn run() -> anyhow::Result<ExitCode> {
             // What containers share with their host has the modes that are asked for; what the agent keeps for itself says so.
             nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
             log_to_stderr();
+            restore_cgroup_limits();
             go_along();
             block_on(2, crate::agent::run(args.options()?))?;
         }
         Command::NodeShutdown(args) => crate::agent::shutdown::ask(&args)?,
+        Command::ReleaseCgroup => handover::release()?,
         Command::Build(args) => return block_on(2, build::run(args)),
         Command::Container(args) => return block_on(2, container::run(args)),
         Command::Short(verb) => return block_on(2, container::run(verb.into())),
@@ -85,4 +92,15 @@ pub fn run() -> anyhow::Result<ExitCode> {
         Command::Kube(verb) => return block_on(1, kube::run(verb)),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Undoes `skiff release-cgroup`. A failure does not stop the service, which the same pods need.
+fn restore_cgroup_limits() {
+    match handover::restore() {
+        Ok(true) => tracing::info!("restored the resource limits of pods that an older release started"),
+        Ok(false) => {}
+        Err(error) => {
+            tracing::error!("pods that an older release started have no resource limits; recreate them: {error}")
+        }
+    }
 }

@@ -77,7 +77,7 @@ impl Host {
         let others = registry::all(&config.registry);
         let dir = std::path::absolute(&config.dir).with_context(|| format!("resolve {}", config.dir.display()))?;
         refuse_second(&others, &config.instance, &dir)?;
-        let groups = groups::own()?;
+        let groups = groups::bases()?;
         groups::remove(&groups, &config.instance)?;
         registry::remove_device(&config.instance)?;
         let subnet = match config.subnet {
@@ -276,6 +276,7 @@ impl Host {
                 // It is the right process: the time it began was compared just now.
                 let _ = kill(pid, Signal::SIGKILL);
             }
+            self.record.thaw_if_ending();
             if start.elapsed() > END_WITHIN {
                 bail!("the supervisor (pid {pid}) does not end: a process of the local cluster hangs in the kernel");
             }

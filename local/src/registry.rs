@@ -30,7 +30,7 @@ pub struct Record {
     pub dir: PathBuf,
     /// The directory is removed with the instance.
     pub temporary: bool,
-    /// The control groups of whoever started it, one a hierarchy: those of its nodes lie below.
+    /// The parents of its nodes' cgroups, one per hierarchy.
     #[serde(default)]
     pub groups: Vec<PathBuf>,
 }
@@ -42,8 +42,13 @@ impl Record {
 
     /// The supervisor was killed and answers nobody, but its process stays until the kernel has ended every other process of its PID namespace, whose
     /// first process it is: with many containers that takes a while (pid_namespaces(7)).
-    fn is_ending(&self) -> bool {
-        stat(self.pid).is_some_and(|stat| stat.started == self.started && stat.flags & EXITING != 0)
+    /// Frozen pods would hold that up for ever, so they are thawed. Returns whether the instance is in that state.
+    pub(crate) fn thaw_if_ending(&self) -> bool {
+        let is_ending = stat(self.pid).is_some_and(|stat| stat.started == self.started && stat.flags & EXITING != 0);
+        if is_ending {
+            groups::thaw(&self.groups, &self.instance);
+        }
+        is_ending
     }
 }
 
@@ -108,7 +113,7 @@ pub fn all(folder: &Path) -> Vec<Record> {
 /// Removes what dead instances left, and says which they were; waits for those that are just ending. Call it under [`lock`].
 pub fn sweep(folder: &Path) -> Result<Vec<Record>> {
     let begun = Instant::now();
-    while all(folder).iter().any(Record::is_ending) && begun.elapsed() < END_WITHIN {
+    while all(folder).iter().any(Record::thaw_if_ending) && begun.elapsed() < END_WITHIN {
         std::thread::sleep(Duration::from_millis(5));
     }
     let dead: Vec<Record> = all(folder).into_iter().filter(|record| !record.is_alive()).collect();

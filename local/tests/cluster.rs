@@ -82,7 +82,7 @@ fn folder(name: &str) -> PathBuf {
 }
 
 fn cgroup_of(name: &str) -> PathBuf {
-    let own = groups::own().unwrap();
+    let own = groups::bases().unwrap();
     // Where the test runs in a group of some hierarchy, that one is the telling one.
     let telling = own.iter().max_by_key(|path| path.components().count()).unwrap();
     telling.join(groups::name(name, "a1"))

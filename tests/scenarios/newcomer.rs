@@ -35,7 +35,7 @@ fn traces(instance: &str) -> anyhow::Result<Vec<String>> {
     };
     look(format!("/sys/class/net/skl-{instance}"));
     look(format!("/run/skiff/local/{instance}.json"));
-    for group in skiff_local::groups::own()? {
+    for group in skiff_local::groups::bases()? {
         look(group.join("skiff").join(instance).display().to_string());
     }
     let mounts = std::fs::read_to_string("/proc/self/mounts")?;

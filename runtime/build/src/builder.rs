@@ -41,7 +41,6 @@ impl Builder {
         let runtime = Runtime::open(RuntimeConfig {
             state_dir: own.path().to_owned(),
             image_dir: dir.join("images"),
-            // Not below the caller's own group, which may have processes and no children (cgroup-v2, "No Internal Process Constraint").
             cgroup_parent: format!("/skiff-build-{name}"),
             insecure_registries: insecure.to_vec(),
         })?;

@@ -80,6 +80,16 @@ impl Runtime {
         self.inner.cgroup.unified
     }
 
+    /// The cgroup of processes that outlive the runtime's owner, such as pod helpers.
+    pub fn helper_cgroup(&self) -> Cgroup {
+        self.inner.cgroup.child("helpers")
+    }
+
+    /// Path of the in-memory copy of this program. A process that runs it does not keep the installed binary busy.
+    pub fn program_copy() -> Result<PathBuf> {
+        Ok(sys::fd_path(program()?).into())
+    }
+
     /// The images on this host.
     pub fn images(&self) -> &ImageStore {
         &self.inner.images
@@ -122,7 +132,7 @@ impl Runtime {
         let config = HelperConfig {
             spec,
             cgroup,
-            helper_cgroup: self.inner.cgroup.child("helpers"),
+            helper_cgroup: self.helper_cgroup(),
             knows_profiles: true,
             knows_apparmor: true,
         };

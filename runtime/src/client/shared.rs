@@ -19,7 +19,7 @@ pub struct RuntimeConfig {
     pub state_dir: PathBuf,
     /// Images and their layers. On the same or another disk, but one that can carry overlays.
     pub image_dir: PathBuf,
-    /// Control group below the caller's own (or below the root when it begins with `/`) that holds everything made here.
+    /// Name of the cgroup that holds everything created here; see [`Cgroup::parent`].
     pub cgroup_parent: String,
     /// Registries (`host:port`) that are spoken to without TLS, beside localhost.
     pub insecure_registries: Vec<String>,
@@ -42,10 +42,7 @@ pub(super) fn kill_pod(dir: &Path, config: &HelperConfig) {
         // SAFETY: kill takes no pointers; boot id and start time say that the process is the one that we started.
         unsafe { libc::kill(record.pid, libc::SIGKILL) };
     }
-    let children = config.cgroup.dirs.iter().filter_map(|(_, dir)| fs::read_dir(dir).ok()).flatten().flatten();
-    for child in children.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
-        config.cgroup.child(&child.file_name().to_string_lossy()).kill();
-    }
+    config.cgroup.kill_children();
 }
 
 pub(super) fn read_json<T: serde::de::DeserializeOwned>(file: &Path) -> Option<T> {

@@ -9,6 +9,7 @@ mod channel;
 mod container;
 mod devices;
 mod exec;
+mod host_devices;
 mod identity;
 mod init;
 mod logs;
@@ -41,6 +42,8 @@ pub const CONFIG_FILE: &str = "pod.json";
 pub const RECORD_FILE: &str = "helper.json";
 /// The pod's `/dev/shm`, mounted in the helper's namespace only.
 pub const SHM_DIR: &str = "shm";
+/// Soft and hard `RLIMIT_NOFILE` of containers: the kernel's default for `fs.nr_open`.
+const OPEN_FILES_MAX: u64 = 1 << 20;
 
 /// In a pod's own network namespace any user may serve any port and send echo requests, as with other runtimes: who is in
 /// there owns all of it. A pod's own parameters are set after these.
@@ -142,6 +145,7 @@ fn prepare(dir: &Path) -> Result<server::Server> {
     // Losing the helper loses the pod; where the host permits it, the kernel takes others first.
     let _ = fs::write("/proc/self/oom_score_adj", "-998");
     config.helper_cgroup.enter()?;
+    set_open_files_limit().context(|| "set the limit of open files".into())?;
 
     let host_mounts = fs::File::open("/proc/self/ns/mnt").context(|| "open the host's mount namespace".into())?.into();
     unshare(CloneFlags::CLONE_NEWNS).context(|| format!("make the namespaces of pod {} (this needs root)", spec.id))?;
@@ -166,6 +170,16 @@ fn prepare(dir: &Path) -> Result<server::Server> {
     spec.shared.iter().try_for_each(|dir| share(dir))?;
     let pod_mounts = fs::File::open("/proc/self/ns/mnt").context(|| "open the pod's mount namespace".into())?.into();
     server::Server::new(dir, config, sandbox::Sandbox { host_mounts, pod_mounts, users })
+}
+
+/// Gives the helper, and through it every container and exec, the same limit however the agent was started.
+fn set_open_files_limit() -> nix::Result<()> {
+    use nix::sys::resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit};
+    setrlimit(RLIMIT_NOFILE, OPEN_FILES_MAX, OPEN_FILES_MAX).or_else(|_| {
+        // Raising the hard limit needs CAP_SYS_RESOURCE, which a nested host may lack.
+        let (_, hard) = getrlimit(RLIMIT_NOFILE)?;
+        setrlimit(RLIMIT_NOFILE, hard, hard)
+    })
 }
 
 fn own_users(spec: &PodSpec, ranges: &Path) -> Result<users::Users> {

@@ -156,17 +156,18 @@ fn kernel(
     let privileged = request.spec.security.privileged;
     let quiet = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC | MsFlags::MS_NODEV;
     root.filesystem("proc", "/proc", quiet, "")?;
+    root.filesystem("tmpfs", "/dev", MsFlags::MS_NOSUID | nodev, "mode=755,size=65536k")?;
+    for name in DEVICES {
+        let path = format!("/dev/{name}");
+        root.bind(Path::new(&path), &path, Make::File, 0)?;
+    }
+    for (target, link) in LINKS {
+        root.link(target, link)?;
+    }
     if privileged {
-        root.bind(Path::new("/dev"), "/dev", Make::Dir, 0)?;
-    } else {
-        root.filesystem("tmpfs", "/dev", MsFlags::MS_NOSUID | nodev, "mode=755,size=65536k")?;
-        for name in DEVICES {
-            let path = format!("/dev/{name}");
-            root.bind(Path::new(&path), &path, Make::File, 0)?;
-        }
-        for (target, link) in LINKS {
-            root.link(target, link)?;
-        }
+        let dev = root.target("/dev", Make::Dir)?;
+        super::host_devices::copy(Path::new("/dev"), Path::new(&sys::fd_path(&dev)))
+            .map_err(|error| format!("copy the host's devices: {error}"))?;
     }
     let pts = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     let tty_group = users.map_or(0, |users| users.root) + 5;

@@ -4,9 +4,12 @@
 //! process, even one that itself lives elsewhere in the hierarchy. Version 2 is used when it holds the cpu, memory and
 //! pids controllers; otherwise each controller has its own version 1 hierarchy and gets a directory of the same name.
 //!
-//! Everything is made below the caller's own group (Kernel documentation, cgroup-v2, "Delegation"); on version 2 its
-//! processes first move to a leaf, because a group with processes cannot hand controllers to its children.
+//! `layout` decides where the tree is. `handover` keeps a systemd unit restartable while it holds pods of an older release.
 
+pub mod handover;
+mod layout;
+
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -14,15 +17,9 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use self::layout::{LEAF, Layout, V2_CONTROLLERS};
 use crate::error::{Context, Result, on};
 use crate::spec::{Details, Resources, Stats};
-
-/// Version 1 controllers that we use.
-const V1_CONTROLLERS: [&str; 6] = ["cpu", "cpuacct", "memory", "pids", "freezer", "devices"];
-/// Version 2 controllers that children need.
-const V2_CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
-/// Where the processes of a version 2 group go when it gets children.
-const LEAF: &str = "skiff.leaf";
 
 /// A group: one directory in version 2, one a controller in version 1.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,20 +31,13 @@ pub struct Cgroup {
 }
 
 impl Cgroup {
-    /// The group `parent` below the caller's own (or below the root, when it begins with `/`), made and ready for children.
+    /// Creates the cgroup `parent` outside the caller's service or session, ready for children. A leading `/` selects the
+    /// root of the hierarchy on version 1 too.
     pub fn parent(parent: &str) -> Result<Cgroup> {
-        let mounts = fs::read_to_string("/proc/self/mountinfo").context(|| "read /proc/self/mountinfo".into())?;
-        let own = fs::read_to_string("/proc/self/cgroup").context(|| "read /proc/self/cgroup".into())?;
-        let layout = Layout::read(&mounts, &own, |dir| fs::read_to_string(dir.join("cgroup.controllers")).ok());
-        let base = layout.base;
-        if base.dirs.is_empty() {
-            let source = io::Error::from(io::ErrorKind::NotFound);
-            let what = "find control groups in /proc/self/mountinfo (mount them at /sys/fs/cgroup first)".into();
-            return Err(crate::Error::Io { what, source });
-        }
+        let layout = Layout::of_self()?;
         let mut group = match parent.strip_prefix('/') {
             Some(_) => layout.root,
-            None => base,
+            None => layout.base,
         };
         if group.unified {
             group.vacate()?;
@@ -63,6 +53,11 @@ impl Cgroup {
             group.hand_down()?;
         }
         Ok(group)
+    }
+
+    /// The cgroup below which [`Cgroup::parent`] creates a relative name.
+    pub fn base() -> Result<Cgroup> {
+        Ok(Layout::of_self()?.base)
     }
 
     /// The group of that name below this one; nothing is made.
@@ -135,11 +130,12 @@ impl Cgroup {
             }
             if wanted.memory_bytes > 0 && controller.is_empty() {
                 set("memory.max", wanted.memory_bytes.to_string())?;
+                write_if_present(&dir.join("memory.swap.max"), "0")?;
                 // One victim takes its container along: half a container serves nobody.
                 let _ = set("memory.oom.group", "1".into());
             }
             if wanted.memory_bytes > 0 && controller == "memory" {
-                set("memory.limit_in_bytes", wanted.memory_bytes.to_string())?;
+                limit_memory_v1(dir, Some(wanted.memory_bytes))?;
             }
             if wanted.memory_high_bytes > 0 && controller.is_empty() {
                 set("memory.high", wanted.memory_high_bytes.to_string())?;
@@ -175,8 +171,11 @@ impl Cgroup {
                 _ => {}
             }
             match controller.as_str() {
-                "" if wanted.memory_bytes == 0 => lift("memory.max", "max")?,
-                "memory" if wanted.memory_bytes == 0 => lift("memory.limit_in_bytes", "-1")?,
+                "" if wanted.memory_bytes == 0 => {
+                    lift("memory.max", "max")?;
+                    write_if_present(&dir.join("memory.swap.max"), "max")?;
+                }
+                "memory" if wanted.memory_bytes == 0 => limit_memory_v1(dir, None)?,
                 _ => {}
             }
         }
@@ -192,8 +191,8 @@ impl Cgroup {
 
     /// Processes of the group itself, as numbers of the caller's PID namespace (others show as 0 and are left out).
     pub fn pids(&self) -> Vec<i32> {
-        let Some((_, dir)) = self.dirs.first() else { return Vec::new() };
-        let text = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
+        let mut lists = self.dirs.iter().filter_map(|(_, dir)| fs::read_to_string(dir.join("cgroup.procs")).ok());
+        let text = lists.next().unwrap_or_default();
         text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect()
     }
 
@@ -216,30 +215,48 @@ impl Cgroup {
         }
     }
 
+    /// The cgroups right below this one, in any of its hierarchies.
+    fn children(&self) -> Vec<Cgroup> {
+        let entries = self.dirs.iter().filter_map(|(_, dir)| fs::read_dir(dir).ok()).flatten().flatten();
+        let dirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        let names: BTreeSet<_> = dirs.map(|entry| entry.file_name()).collect();
+        names.iter().map(|name| self.child(&name.to_string_lossy())).collect()
+    }
+
     /// Kills every process of the groups right below this one.
     pub fn kill_children(&self) {
-        let Some((_, dir)) = self.dirs.first() else { return };
-        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                self.child(&entry.file_name().to_string_lossy()).kill();
+        self.children().iter().for_each(Cgroup::kill);
+    }
+
+    /// Freezes or thaws every cgroup right below this one.
+    ///
+    /// # Errors
+    /// The host has no freezer, or a cgroup that still exists rejects the change.
+    pub fn freeze_children(&self, frozen: bool) -> Result<()> {
+        if self.find("freezer").is_none() {
+            return Err(io::Error::from(io::ErrorKind::NotFound)).context(|| "find the cgroup freezer".into());
+        }
+        let (file, value) = match self.unified {
+            true => ("cgroup.freeze", if frozen { "1" } else { "0" }),
+            false => ("freezer.state", if frozen { "FROZEN" } else { "THAWED" }),
+        };
+        let mut result = Ok(());
+        for child in self.children() {
+            if let Some(dir) = child.find("freezer")
+                && let Err(error) = write(&dir.join(file), value)
+                && dir.exists()
+            {
+                result = Err(error);
             }
         }
+        result
     }
 
     /// Kills what is left and removes the group with its children, waiting up to two seconds for the last process to vanish.
     pub fn destroy(&self) -> Result<()> {
+        self.children().iter().try_for_each(Cgroup::destroy)?;
         let deadline = Instant::now() + Duration::from_secs(2);
         for (_, dir) in &self.dirs {
-            let children: Vec<PathBuf> = match fs::read_dir(dir) {
-                Ok(entries) => {
-                    entries.flatten().filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.path()).collect()
-                }
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                Err(error) => return Err(error).context(on("list control group", dir)),
-            };
-            for child in children {
-                self.single(child).destroy()?;
-            }
             let mut pause = Duration::from_micros(200);
             loop {
                 match fs::remove_dir(dir) {
@@ -257,11 +274,6 @@ impl Cgroup {
             }
         }
         Ok(())
-    }
-
-    /// One directory as a group of its own.
-    fn single(&self, dir: PathBuf) -> Cgroup {
-        Cgroup { unified: self.unified, dirs: vec![(String::new(), dir)] }
     }
 
     /// How many processes the kernel has killed here for lack of memory.
@@ -349,78 +361,21 @@ impl Cgroup {
     }
 }
 
-/// Where the caller is in the hierarchies.
-struct Layout {
-    root: Cgroup,
-    base: Cgroup,
-}
-
-impl Layout {
-    fn read(mountinfo: &str, own: &str, controllers: impl Fn(&Path) -> Option<String>) -> Layout {
-        let mut empty = Layout { root: Cgroup::default(), base: Cgroup::default() };
-        let mounts: Vec<CgroupMount> = mountinfo.lines().filter_map(CgroupMount::parse).collect();
-        let own_path = |controller: &str| {
-            own.lines().find_map(|line| {
-                let mut fields = line.splitn(3, ':');
-                let (_, names, path) = (fields.next()?, fields.next()?, fields.next()?);
-                (names.split(',').any(|name| name == controller)).then(|| path.to_owned())
-            })
-        };
-        if let Some(mount) = mounts.iter().find(|mount| mount.unified) {
-            let have = controllers(&mount.point).unwrap_or_default();
-            if V2_CONTROLLERS.iter().all(|name| have.split_whitespace().any(|have| have == *name)) {
-                let mut base = mount.locate(&own_path("").unwrap_or_default());
-                if base.file_name().is_some_and(|name| name == LEAF) {
-                    base.pop();
-                }
-                empty.root = Cgroup { unified: true, dirs: vec![(String::new(), mount.point.clone())] };
-                empty.base = Cgroup { unified: true, dirs: vec![(String::new(), base)] };
-                return empty;
-            }
+/// Limits memory and swap together, so that swap adds nothing to the limit. `None` lifts it.
+fn limit_memory_v1(dir: &Path, bytes: Option<u64>) -> Result<()> {
+    let value = bytes.map_or_else(|| "-1".to_owned(), |bytes| bytes.to_string());
+    let (memory, with_swap) = (dir.join("memory.limit_in_bytes"), dir.join("memory.memsw.limit_in_bytes"));
+    if !with_swap.exists() {
+        // Without swap accounting, only this keeps the kernel from swapping a cgroup that reaches its limit.
+        if bytes.is_some() {
+            write_if_present(&dir.join("memory.swappiness"), "0")?;
         }
-        for controller in V1_CONTROLLERS {
-            let Some(mount) = mounts.iter().find(|mount| mount.options.iter().any(|option| option == controller))
-            else {
-                continue;
-            };
-            let base = mount.locate(&own_path(controller).unwrap_or_default());
-            empty.root.dirs.push((controller.into(), mount.point.clone()));
-            empty.base.dirs.push((controller.into(), base));
-        }
-        empty
+        return write(&memory, &value);
     }
-}
-
-struct CgroupMount {
-    unified: bool,
-    root: String,
-    point: PathBuf,
-    options: Vec<String>,
-}
-
-impl CgroupMount {
-    /// A line of /proc/self/mountinfo (proc_pid_mountinfo(5)), when it is a control group's.
-    fn parse(line: &str) -> Option<CgroupMount> {
-        let (left, right) = line.split_once(" - ")?;
-        let left: Vec<&str> = left.split(' ').collect();
-        let right: Vec<&str> = right.split(' ').collect();
-        let kind = *right.first()?;
-        if kind != "cgroup" && kind != "cgroup2" {
-            return None;
-        }
-        Some(CgroupMount {
-            unified: kind == "cgroup2",
-            root: (*left.get(3)?).into(),
-            point: PathBuf::from(*left.get(4)?),
-            options: right.get(2)?.split(',').map(str::to_owned).collect(),
-        })
-    }
-
-    fn locate(&self, own: &str) -> PathBuf {
-        let below = own.strip_prefix(self.root.trim_end_matches('/')).unwrap_or(own);
-        let below = below.trim_start_matches('/');
-        if below.split('/').any(|part| part == "..") { self.point.clone() } else { self.point.join(below) }
-    }
+    // The kernel rejects a memory limit above the combined one, even between two writes.
+    let grows = bytes.is_none_or(|bytes| bytes > number(&with_swap));
+    let order = if grows { [with_swap, memory] } else { [memory, with_swap] };
+    order.iter().try_for_each(|file| write(file, &value))
 }
 
 /// cgroup v1 shares (2 to 262144) as a v2 weight (1 to 10000); the formula is Kubernetes' (KEP-2254).
@@ -441,6 +396,11 @@ fn write(file: &Path, value: &str) -> Result<()> {
     let open = fs::OpenOptions::new().write(true).open(file);
     open.and_then(|mut file| file.write_all(value.as_bytes()))
         .context(|| format!("write {value:?} to {}", file.display()))
+}
+
+/// For files that depend on the kernel's configuration.
+fn write_if_present(file: &Path, value: &str) -> Result<()> {
+    if file.exists() { write(file, value) } else { Ok(()) }
 }
 
 fn number(file: &Path) -> u64 {
@@ -470,9 +430,9 @@ mod tests {
     fn other_limits_take_the_place_of_those_before() {
         let dir = std::env::temp_dir().join(format!("skiff-cgroup-{}", std::process::id()));
         let files = [
-            ("", &["cpu.weight", "cpu.max", "memory.max", "memory.high", "memory.oom.group"][..]),
+            ("", &["cpu.weight", "cpu.max", "memory.max", "memory.high", "memory.oom.group", "memory.swap.max"][..]),
             ("cpu", &["cpu.shares", "cpu.cfs_period_us", "cpu.cfs_quota_us"]),
-            ("memory", &["memory.limit_in_bytes"]),
+            ("memory", &["memory.limit_in_bytes", "memory.memsw.limit_in_bytes"]),
         ];
         let check = |controller: &str, cpu_quota_us: i64, memory_bytes: u64, expect: &[(&str, &str)]| {
             fs::create_dir_all(&dir).unwrap();
@@ -488,35 +448,11 @@ mod tests {
         };
         check("", 20_000, 4096, &[("cpu.weight", "39"), ("cpu.max", "20000 100000"), ("memory.max", "4096")]);
         check("", 0, 0, &[("cpu.weight", "39"), ("cpu.max", "max 100000"), ("memory.max", "max")]);
+        check("", 0, 4096, &[("memory.swap.max", "0")]);
+        check("", 0, 0, &[("memory.swap.max", "max")]);
         check("cpu", 20_000, 4096, &[("cpu.shares", "1024"), ("cpu.cfs_quota_us", "20000")]);
         check("cpu", 0, 0, &[("cpu.cfs_quota_us", "-1")]);
-        check("memory", 0, 4096, &[("memory.limit_in_bytes", "4096")]);
-        check("memory", 0, 0, &[("memory.limit_in_bytes", "-1")]);
-    }
-
-    #[test]
-    fn layouts() {
-        let hybrid = "30 24 0:27 / /sys/fs/cgroup/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct\n\
-                      31 24 0:28 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n\
-                      32 24 0:29 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw";
-        let own = "4:memory:/a/b\n1:cpu,cpuacct:/\n0::/";
-        let layout = Layout::read(hybrid, own, |_| Some(String::new()));
-        let expect = [
-            ("cpu", "/sys/fs/cgroup/cpu,cpuacct/"),
-            ("cpuacct", "/sys/fs/cgroup/cpu,cpuacct/"),
-            ("memory", "/sys/fs/cgroup/memory/a/b"),
-        ];
-        assert!(!layout.base.unified);
-        let got: Vec<_> = layout.base.dirs.iter().map(|(name, dir)| (name.as_str(), dir.to_str().unwrap())).collect();
-        assert_eq!(got, expect);
-
-        let unified = "26 20 0:23 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw,nsdelegate";
-        let check = |own: &str, expect: &str| {
-            let layout = Layout::read(unified, own, |_| Some("cpuset cpu io memory pids".into()));
-            assert_eq!(layout.base.dirs[0].1, PathBuf::from(expect), "{own}");
-        };
-        check("0::/system.slice/skiff.service", "/sys/fs/cgroup/system.slice/skiff.service");
-        check("0::/system.slice/skiff.service/skiff.leaf", "/sys/fs/cgroup/system.slice/skiff.service");
-        check("0::/../other", "/sys/fs/cgroup/");
+        check("memory", 0, 4096, &[("memory.limit_in_bytes", "4096"), ("memory.memsw.limit_in_bytes", "4096")]);
+        check("memory", 0, 0, &[("memory.limit_in_bytes", "-1"), ("memory.memsw.limit_in_bytes", "-1")]);
     }
 }

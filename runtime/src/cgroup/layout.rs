@@ -1,0 +1,203 @@
+//! Chooses where in the cgroup hierarchies the pods' tree is created.
+//!
+//! The tree is not below the caller's service or login session. On version 2 a cgroup that enables controllers for its
+//! children cannot hold processes, so systemd could not start the service again; a session may also lack controllers.
+//! The tree therefore starts at the root of the mounted hierarchy, which in a container is the container's own cgroup.
+//! Version 1 has no such rule: there the tree leaves systemd's units, and stays within any other cgroup that confines the caller.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use nix::unistd::{AccessFlags, access};
+
+use super::Cgroup;
+use crate::error::{Context, Error, Result};
+
+/// Version 1 controllers that we use.
+const V1_CONTROLLERS: [&str; 6] = ["cpu", "cpuacct", "memory", "pids", "freezer", "devices"];
+/// Version 2 controllers that pods need.
+pub(super) const V2_CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
+/// Holds the processes of a version 2 cgroup once that cgroup has children.
+pub(super) const LEAF: &str = "skiff.leaf";
+
+/// The mounted hierarchies as seen by one process.
+#[derive(Debug, Default)]
+pub(super) struct Layout {
+    /// The top of what the process may change.
+    pub root: Cgroup,
+    /// The parent of the pods' tree.
+    pub base: Cgroup,
+}
+
+/// What the layout depends on at the mount point of version 2.
+struct UnifiedRoot {
+    controllers: String,
+    writable: bool,
+}
+
+impl Layout {
+    pub fn of_self() -> Result<Layout> {
+        let (mounts, own) = read_proc()?;
+        Layout::choose(&mounts, &own, |dir| UnifiedRoot {
+            controllers: fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default(),
+            writable: access(dir, AccessFlags::W_OK).is_ok(),
+        })
+    }
+
+    fn choose(mountinfo: &str, own: &str, inspect: impl Fn(&Path) -> UnifiedRoot) -> Result<Layout> {
+        let mounts: Vec<CgroupMount> = mountinfo.lines().filter_map(CgroupMount::parse).collect();
+        let mut missing = Vec::new();
+        if let Some(mount) = mounts.iter().find(|mount| mount.unified) {
+            let root = inspect(&mount.point);
+            let is_missing = |name: &&str| !root.controllers.split_whitespace().any(|have| have == *name);
+            missing = V2_CONTROLLERS.into_iter().filter(is_missing).collect();
+            if missing.is_empty() {
+                // Some container managers mount the hierarchy read-only, except for the container's own cgroup.
+                let dir = if root.writable { mount.point.clone() } else { mount.point.join(mount.own(own, "")) };
+                let group = Cgroup { unified: true, dirs: vec![(String::new(), dir)] };
+                return Ok(Layout { root: group.clone(), base: group });
+            }
+        }
+        let mut layout = Layout::default();
+        for controller in V1_CONTROLLERS {
+            let Some(mount) = mounts.iter().find(|mount| mount.options.iter().any(|option| option == controller))
+            else {
+                continue;
+            };
+            let base = mount.point.join(outside_units(mount.own(own, controller)));
+            layout.root.dirs.push((controller.into(), mount.point.clone()));
+            layout.base.dirs.push((controller.into(), base));
+        }
+        if layout.base.dirs.is_empty() { Err(unusable(&missing)) } else { Ok(layout) }
+    }
+}
+
+/// The directory of the caller's own cgroup in the version 2 hierarchy, if that is mounted.
+pub(super) fn own_unified() -> Result<Option<PathBuf>> {
+    let (mounts, own) = read_proc()?;
+    let mount = mounts.lines().filter_map(CgroupMount::parse).find(|mount| mount.unified);
+    Ok(mount.map(|mount| mount.point.join(mount.own(&own, ""))))
+}
+
+fn read_proc() -> Result<(String, String)> {
+    let read = |file: &str| fs::read(file).context(|| format!("read {file}"));
+    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
+    Ok((text(read("/proc/self/mountinfo")?), text(read("/proc/self/cgroup")?)))
+}
+
+/// Removes the systemd units at the end of a cgroup path.
+fn outside_units(mut path: PathBuf) -> PathBuf {
+    while path.extension().is_some_and(|kind| kind == "service" || kind == "scope" || kind == "slice") {
+        path.pop();
+    }
+    path
+}
+
+/// The error for a host without usable cgroups. `missing` lists the controllers that its version 2 hierarchy lacks.
+fn unusable(missing: &[&str]) -> Error {
+    let why = match missing {
+        [] => "no cgroup file system is mounted; mount one at /sys/fs/cgroup".to_owned(),
+        _ => {
+            let flags: Vec<String> = missing.iter().map(|name| format!("cgroup_enable={name}")).collect();
+            format!(
+                "missing controller: {}; add `{}` to the kernel command line (/boot/firmware/cmdline.txt on Raspberry Pi OS) \
+                 in place of any cgroup_disable, and reboot. In a container, have its manager delegate the controller",
+                missing.join(", "),
+                flags.join(" ")
+            )
+        }
+    };
+    Error::Io { what: "set up cgroups for containers".into(), source: io::Error::other(why) }
+}
+
+struct CgroupMount {
+    unified: bool,
+    root: String,
+    point: PathBuf,
+    options: Vec<String>,
+}
+
+impl CgroupMount {
+    /// A line of /proc/self/mountinfo (proc_pid_mountinfo(5)), when it is a control group's.
+    fn parse(line: &str) -> Option<CgroupMount> {
+        let (left, right) = line.split_once(" - ")?;
+        let left: Vec<&str> = left.split(' ').collect();
+        let right: Vec<&str> = right.split(' ').collect();
+        let kind = *right.first()?;
+        if kind != "cgroup" && kind != "cgroup2" {
+            return None;
+        }
+        Some(CgroupMount {
+            unified: kind == "cgroup2",
+            root: (*left.get(3)?).into(),
+            point: PathBuf::from(*left.get(4)?),
+            options: right.get(2)?.split(',').map(str::to_owned).collect(),
+        })
+    }
+
+    /// The caller's cgroup relative to the mount point, from /proc/self/cgroup. Empty if it lies outside the mount.
+    fn own(&self, proc_cgroup: &str, controller: &str) -> PathBuf {
+        let path = proc_cgroup.lines().find_map(|line| {
+            let (names, path) = line.split_once(':')?.1.split_once(':')?;
+            names.split(',').any(|name| name == controller).then_some(path)
+        });
+        let below = path.and_then(|path| Path::new(path).strip_prefix(&self.root).ok());
+        let mut below = below.filter(|below| !below.starts_with("..")).map(Path::to_owned).unwrap_or_default();
+        if below.ends_with(LEAF) {
+            below.pop();
+        }
+        below
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UNIFIED: &str = "26 20 0:23 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw,nsdelegate";
+
+    fn choose(mounts: &str, own: &str, controllers: &str, writable: bool) -> Result<Layout> {
+        Layout::choose(mounts, own, |_| UnifiedRoot { controllers: controllers.into(), writable })
+    }
+
+    #[test]
+    fn version_2_tree_is_outside_the_callers_cgroup() {
+        let check = |own: &str, writable: bool, expect: &str| {
+            let layout = choose(UNIFIED, own, "cpuset cpu io memory pids", writable).unwrap();
+            assert_eq!(layout.base.dirs, [(String::new(), PathBuf::from(expect))], "{own}");
+        };
+        check("0::/system.slice/skiff-agent.service", true, "/sys/fs/cgroup");
+        check("0::/user.slice/user-0.slice/session-1.scope", true, "/sys/fs/cgroup");
+        check("0::/openrc.skiff", true, "/sys/fs/cgroup");
+        check("0::/payload/skiff.leaf", false, "/sys/fs/cgroup/payload");
+        check("0::/../other", false, "/sys/fs/cgroup");
+    }
+
+    #[test]
+    fn version_1_tree_leaves_systemd_units_only() {
+        let check = |mount_root: &str, own: &str, expect: &str| {
+            let mounts = format!(
+                "30 24 0:27 {mount_root} /cg/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct\n\
+                 32 24 0:29 / /cg/unified rw - cgroup2 cgroup2 rw"
+            );
+            let layout = choose(&mounts, &format!("1:cpu,cpuacct:{own}\n0::/"), "", true).unwrap();
+            let expect = ["cpu", "cpuacct"].map(|name| (name.to_owned(), Path::new("/cg/cpu,cpuacct").join(expect)));
+            assert_eq!(layout.base, Cgroup { unified: false, dirs: expect.into() }, "{own}");
+        };
+        check("/", "/", "");
+        check("/", "/system.slice/skiff-agent.service", "");
+        check("/", "/lxc/a/system.slice/skiff-agent.service", "lxc/a");
+        check("/", "/system.slice/ci.service/machine-1", "system.slice/ci.service/machine-1");
+        check("/docker/x", "/docker/x/y", "y");
+        check("/docker/x", "/elsewhere", "");
+    }
+
+    #[test]
+    fn error_names_the_missing_controller() {
+        let error = |mounts: &str, have: &str| choose(mounts, "0::/", have, true).unwrap_err().to_string();
+        assert!(error(UNIFIED, "cpuset cpu io pids").contains("`cgroup_enable=memory`"));
+        assert!(error(UNIFIED, "cpuset pids").contains("`cgroup_enable=cpu cgroup_enable=memory`"));
+        assert!(error("", "").contains("mount one at /sys/fs/cgroup"));
+    }
+}
