@@ -1,6 +1,7 @@
 //! The commands and how each is run.
 
 use crate::commands::{bench, build, container, demo, kube, run, store, up};
+use crate::data_dir;
 use crate::process::{block_on, block_on_this_thread, go_along, go_first, log_to_stderr};
 use crate::workload::{load, web};
 use anyhow::Context as _;
@@ -63,7 +64,9 @@ pub fn run() -> anyhow::Result<ExitCode> {
             log_to_stderr();
             restore_cgroup_limits();
             go_first();
-            block_on(2, crate::server::run(args.options()?))?;
+            let options = args.options()?;
+            data_dir::open_server(&options.data_dir, options.agent)?;
+            block_on(2, crate::server::run(options))?;
         }
         Command::Agent(args) => {
             // What containers share with their host has the modes that are asked for; what the agent keeps for itself says so.
@@ -71,7 +74,9 @@ pub fn run() -> anyhow::Result<ExitCode> {
             log_to_stderr();
             restore_cgroup_limits();
             go_along();
-            block_on(2, crate::agent::run(args.options()?))?;
+            let options = args.options()?;
+            data_dir::open_agent(&options.data_dir)?;
+            block_on(2, crate::agent::run(options))?;
         }
         Command::NodeShutdown(args) => crate::agent::shutdown::ask(&args)?,
         Command::ReleaseCgroup => handover::release()?,

@@ -14,6 +14,7 @@ pub mod agent;
 pub mod cli;
 pub mod client;
 pub mod commands;
+mod data_dir;
 mod memory;
 pub mod network_args;
 mod process;

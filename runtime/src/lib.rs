@@ -20,6 +20,7 @@
 
 pub mod cgroup;
 mod client;
+pub mod data_format;
 mod error;
 mod helper;
 pub mod image;

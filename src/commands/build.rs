@@ -79,6 +79,7 @@ pub async fn run(args: BuildArgs) -> anyhow::Result<ExitCode> {
     let options = args.options()?;
     let (quiet, output, push) = (args.quiet, args.output.clone(), args.push.clone());
     ensure!(push.as_deref() != Some("") || !args.tag.is_empty(), "--push to the cluster needs a name: -t NAME:TAG");
+    crate::data_dir::open_images(&args.data_dir)?;
     let builder = std::sync::Arc::new(Builder::open(&args.data_dir, &args.registries.insecure)?);
     args.registries.apply(builder.images())?;
     let (own, names) = (builder.clone(), options.names.clone());

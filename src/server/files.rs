@@ -3,6 +3,7 @@
 use anyhow::Context as _;
 use skiff_identity::sealing::SealingKeys;
 use skiff_identity::{Ca, Pair};
+use skiff_runtime::data_format;
 use std::io::Write as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -12,6 +13,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 const PEERS: &str = "peers.json";
 /// The keys that seal Secrets, beside the authority's.
 const SEALING_KEYS: &str = "sealing.keys";
+
+/// This server's own key. Format 1 had none.
+const SERVER_KEY: &str = "server.key";
 
 /// Hashes of authorities that were this cluster's, a line each.
 const FORMER: &str = "ca.former";
@@ -50,9 +54,23 @@ fn close(dir: &Path, depth: u32) -> std::io::Result<()> {
 impl Files {
     pub fn new(data_dir: PathBuf) -> anyhow::Result<Files> {
         let dir = data_dir.join("server");
+        data_format::check(&dir)?;
         close(&dir, 0)
             .with_context(|| format!("making the data directory {}, closed to other users", dir.display()))?;
         Ok(Files { dir, writing: Arc::default() })
+    }
+
+    /// Brings the directory to the current format. Each step is atomic and is repeated after a crash.
+    ///
+    /// A server of format 2 encrypts Secrets and repacks images, which a release of format 1 cannot read and would delete.
+    /// That release knows no `format` file, so the store is marked in a way that it does check, before the server starts.
+    pub fn upgrade(&self) -> anyhow::Result<()> {
+        let is_format_1 = !data_format::check(&self.dir)? && !self.dir.join(SERVER_KEY).exists();
+        if is_format_1 && skiff_store::has_data(&self.store()) {
+            skiff_store::lock_out_old_releases(&self.store())?;
+            tracing::info!("upgraded the data directory to format 2; releases before 0.2 can no longer open it");
+        }
+        Ok(data_format::mark(&self.dir)?)
     }
 
     pub fn store(&self) -> PathBuf {
@@ -111,11 +129,10 @@ impl Files {
 
     /// This server's own key, by which the other servers know it (PKCS#8 PEM). It is made at the first start, and stays.
     pub fn server_key(&self) -> anyhow::Result<String> {
-        const NAME: &str = "server.key";
-        if !self.dir.join(NAME).exists() {
-            self.write_secret(NAME, &skiff_identity::request(None)?.0)?;
+        if !self.dir.join(SERVER_KEY).exists() {
+            self.write_secret(SERVER_KEY, &skiff_identity::request(None)?.0)?;
         }
-        self.read(NAME)
+        self.read(SERVER_KEY)
     }
 
     /// Founds a cluster: its authority, its token key, and the key that seals its Secrets.

@@ -192,8 +192,27 @@ fn digest(parts: &[&str]) -> u64 {
 
 /// Writes who this member is; behind it, a record each, where those are that it joined.
 pub fn write_identity(disk: &dyn Disk, cluster_id: u64, id: MemberId, seeds: &[Member]) -> anyhow::Result<()> {
+    write_identity_as(COMMAND_FORMAT, disk, (cluster_id, id), seeds)
+}
+
+/// An identity of this format describes the same data as one of format 2, but releases before 0.2 reject it.
+const LOCKED_FORMAT: u32 = 3;
+const _: () = assert!(COMMAND_FORMAT < LOCKED_FORMAT, "the next format of commands is 4");
+
+/// Makes releases before 0.2 exit when they are started on this member's data. Atomic, and harmless to repeat.
+///
+/// # Errors
+/// A member runs on the directory, or its identity cannot be read or replaced.
+pub fn lock_out_old_releases(dir: &std::path::Path) -> anyhow::Result<()> {
+    let _claim = crate::disk::claim::Claim::look(dir)?;
+    let disk = crate::disk::files::RealDisk::new(dir.to_owned())?;
+    write_identity_as(LOCKED_FORMAT, &disk, read_identity(&disk)?, &read_seeds(&disk)?)
+}
+
+fn write_identity_as(format: u32, disk: &dyn Disk, ids: (u64, MemberId), seeds: &[Member]) -> anyhow::Result<()> {
+    let (cluster_id, id) = ids;
     let mut file = Vec::new();
-    record::push(&mut file, format!("{COMMAND_FORMAT} {cluster_id:x} {id:x}").as_bytes());
+    record::push(&mut file, format!("{format} {cluster_id:x} {id:x}").as_bytes());
     seeds.iter().for_each(|seed| record::push(&mut file, &member_to_pb(seed).encode_to_vec()));
     let unfinished = "tmp-identity";
     disk.remove(unfinished)?;
@@ -212,9 +231,9 @@ pub fn read_identity(disk: &dyn Disk) -> anyhow::Result<(u64, MemberId)> {
     let text = String::from_utf8_lossy(text).into_owned();
     let mut words = text.split(' ');
     let format: u32 = words.next().and_then(|w| w.parse().ok()).unwrap_or(u32::MAX);
-    if format > COMMAND_FORMAT {
+    if format > LOCKED_FORMAT {
         bail!(
-            "this data directory was written by a newer version of Skiff (format {format}, this version knows {COMMAND_FORMAT}); use that version, or another directory"
+            "this data directory was written by a newer version of Skiff (format {format}, this version knows {LOCKED_FORMAT}); use that version, or another directory"
         );
     }
     if format < 2 {

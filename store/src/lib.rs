@@ -47,7 +47,7 @@ mod snapshots;
 mod start;
 mod types;
 
-pub use config::{Config, Limits, Peer, has_data};
+pub use config::{Config, Limits, Peer, has_data, lock_out_old_releases};
 pub use error::{Error, MemberCode, WatchError};
 pub use group::membership::MemberChange;
 pub use offline::{Recovery, Report, RestoreOptions, SnapshotStatus, recover, restore, snapshot_status, verify};

@@ -17,7 +17,20 @@ pub fn find(config: &PodsConfig, is_known: impl Fn(&str) -> bool) -> Vec<PathBuf
         entries.filter(is_left).map(|entry| entry.path()).collect::<Vec<_>>()
     };
     // `UID`, and `NAMESPACE_NAME_UID`.
-    [below(&config.root_dir, 1), below(&config.log_dir, 3)].concat()
+    let logs = below(&config.log_dir, 3).into_iter().filter(|dir| holds_only_logs(dir));
+    below(&config.root_dir, 1).into_iter().chain(logs).collect()
+}
+
+/// Whether a directory holds only `CONTAINER/ATTEMPT.log*`. The data directory may have had a `logs` of its owner's before.
+fn holds_only_logs(pod: &Path) -> bool {
+    let all = |dir: &Path, is_ours: &dyn Fn(fs::DirEntry) -> bool| {
+        fs::read_dir(dir).is_ok_and(|entries| entries.flatten().all(is_ours))
+    };
+    let is_log = |file: fs::DirEntry| {
+        let name = file.file_name();
+        name.to_string_lossy().split_once(".log").is_some_and(|(attempt, _)| attempt.parse::<u32>().is_ok())
+    };
+    all(pod, &|container| all(&container.path(), &is_log))
 }
 
 /// Never one in which something is mounted: those files are not the pod's.

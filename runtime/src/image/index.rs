@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::ImageConfig;
 use super::credentials::Credentials;
@@ -140,6 +141,23 @@ pub struct IndexFile {
     pub index: Index,
     /// The file that the index was read from or written to.
     stamp: Option<Stamp>,
+    /// The file has the record of [`GUARD`].
+    pub is_guarded: bool,
+}
+
+/// The architecture of a placeholder record that stops a release of data format 1, which would delete images of format 2.
+///
+/// That release has no version check, but fails to start if it cannot parse the index. The record is written as an array of
+/// its ten fields, and format 1 accepts only eight. Release 0.1 of format 2 reads it as an unnamed image and drops it.
+const GUARD: &str = "requires-data-format-2";
+
+fn encode(index: &Index) -> serde_json::Result<Vec<u8>> {
+    let none = Digest::of(b"");
+    let mut images = vec![json!([none, none, [], [], [], 0, "", {}, {}, GUARD])];
+    for image in &index.images {
+        images.push(serde_json::to_value(image)?);
+    }
+    serde_json::to_vec_pretty(&json!({"images": images}))
 }
 
 impl IndexFile {
@@ -156,6 +174,9 @@ impl IndexFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Index::default(),
             Err(error) => return Err(error).context(on("read", &file)),
         };
+        let with_guard = self.index.images.len();
+        self.index.images.retain(|image| image.foreign.as_deref() != Some(GUARD));
+        self.is_guarded = self.index.images.len() < with_guard;
         self.stamp = stamp;
         Ok(())
     }
@@ -163,7 +184,7 @@ impl IndexFile {
     /// Writes it, in place of the file that was there.
     pub fn save(&mut self, dir: &Path) -> Result<()> {
         let (file, temporary) = (dir.join("images.json"), dir.join("images.json.new"));
-        let text = serde_json::to_vec_pretty(&self.index).map_err(io::Error::from).context(on("write", &file))?;
+        let text = encode(&self.index).map_err(io::Error::from).context(on("write", &file))?;
         let write = || {
             let mut handle = fs::File::create(&temporary)?;
             handle.write_all(&text)?;
@@ -171,7 +192,7 @@ impl IndexFile {
             fs::rename(&temporary, &file)
         };
         write().context(on("write", &file))?;
-        self.stamp = stamp(&file);
+        (self.stamp, self.is_guarded) = (stamp(&file), true);
         Ok(())
     }
 }

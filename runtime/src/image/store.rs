@@ -125,6 +125,12 @@ impl ImageStore {
         let own = OwnDir::among(&temporary, clear).context(on("clean", &temporary))?;
         let mut state = State::default();
         state.file.refresh(dir)?;
+        if !state.file.is_guarded {
+            let _turn = turn(dir).context(on("lock", dir))?;
+            state.file.refresh(dir)?;
+            // A full disk must not keep the owner from starting, and the next change writes the guard too.
+            let _ = state.file.save(dir);
+        }
         let inner = Inner {
             dir: dir.to_owned(),
             own,

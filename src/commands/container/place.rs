@@ -53,6 +53,7 @@ impl Place {
         // Containers share files with their host that have the modes that are asked for.
         nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
         let dir = std::path::absolute(dir)?;
+        crate::data_dir::open_images(&dir)?;
         let runtime = Runtime::open(RuntimeConfig {
             state_dir: dir.join("containers"),
             image_dir: dir.join("images"),

@@ -31,6 +31,9 @@ pub struct PushArgs {
 pub async fn run(args: PushArgs) -> anyhow::Result<String> {
     let docker_config = read_docker_config(args.docker_config.clone())?;
     let built = args.data_dir.join("images");
+    if built.exists() {
+        skiff_runtime::data_format::check(&args.data_dir)?;
+    }
     let own = built.join("images.json").exists().then(|| open(&built, &args)).transpose()?;
     if let Some((store, image)) = own.and_then(|store| store.resolve(&args.name).map(|image| (store, image))) {
         send(&store, &image.manifest, &args.to, &docker_config).await?;

@@ -1,6 +1,7 @@
 //! `skiff store verify` and `skiff store recover`: a member's data while nothing runs on it.
 
 use anyhow::bail;
+use skiff_runtime::data_format;
 use std::io::Write as _;
 use std::path::PathBuf;
 
@@ -41,12 +42,14 @@ fn tell(report: &skiff_store::Report) {
 }
 
 pub fn verify(args: &VerifyArgs) -> anyhow::Result<()> {
+    data_format::check(&args.dir)?;
     tell(&skiff_store::verify(&args.dir)?);
     println!("every record is whole");
     Ok(())
 }
 
 pub fn recover(args: &RecoverArgs) -> anyhow::Result<()> {
+    data_format::check(&args.dir)?;
     let peer_addr = args.advertise_peer.as_deref().map(super::address).transpose()?;
     let plan = skiff_store::recover(&args.dir, peer_addr.as_deref(), false)?;
     tell(&plan.report);

@@ -193,6 +193,7 @@ pub async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let (peer_bound, client_bound) = (peer_listener.local_addr()?, client_listener.local_addr()?);
     let client_url = args.client_url(client_bound, client_tls.is_some())?;
     let dir = args.data_dir.clone().unwrap_or_else(|| PathBuf::from(format!("{}.skiff-store", args.name)));
+    crate::data_dir::open(&dir)?;
     let store = Store::start(Config {
         dir: Some(dir.clone()),
         client_addr: client_url.clone(),

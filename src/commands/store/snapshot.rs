@@ -87,6 +87,7 @@ fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         initial_token: args.initial_cluster_token.clone(),
         revision_bump: args.bump_revision,
     };
+    skiff_runtime::data_format::check(&args.data_dir)?;
     let id = skiff_store::restore(&args.file, &options)?;
     println!(
         "restored as member {id:x}; start it: skiff store serve --name {} --data-dir {} --listen-peer {}",
