@@ -15,14 +15,13 @@ use skiff_netlink::route::Rt;
 use skiff_netlink::{Cidr, netns};
 
 use crate::client::ask;
+use crate::folder::{LOG, SOCKET, SPEC};
 use crate::groups;
 use crate::launch::{self, Launched};
 use crate::plan;
-use crate::registry::{self, Record, SOCKET};
+use crate::registry::{self, Record};
 use crate::spec::{Answer, Direction, NodeSpec, Ready, Request, Status, SupervisorSpec};
 
-const SPEC: &str = "supervisor.json";
-const LOG: &str = "supervisor.log";
 /// How long a supervisor may take to end; the kernel kills all processes of its namespace in that time.
 const END_WITHIN: Duration = Duration::from_secs(20);
 
@@ -129,22 +128,27 @@ impl Host {
 
     /// A local cluster that is running already, by its directory.
     pub fn open(dir: &Path, registry: &Path) -> Result<Host> {
-        let dir = std::path::absolute(dir).with_context(|| format!("resolve {}", dir.display()))?;
-        let record = registry::all(registry).into_iter().find(|record| record.dir == dir && record.is_alive());
-        let record = record
+        let mut host = Host::find(dir, registry)?
             .ok_or_else(|| anyhow!("no local cluster is running in {}: start one with skiff up", dir.display()))?;
-        let subnet = record.subnet.parse()?;
-        let mut host = Host {
-            socket: dir.join(SOCKET),
-            record,
-            registry: registry.to_owned(),
-            subnet,
-            port: 0,
-            lifeline: None,
-            child: false,
-        };
         host.port = host.status()?.port;
         Ok(host)
+    }
+
+    /// Stops the cluster that runs in a directory, even if its supervisor does not respond, and sweeps dead instances.
+    /// Returns whether one was running.
+    pub fn stop(dir: &Path, registry: &Path) -> Result<bool> {
+        let was_running = Host::find(dir, registry)?.map(Host::shutdown).transpose()?.is_some();
+        let _held = registry::lock(registry)?;
+        registry::sweep(registry)?;
+        Ok(was_running)
+    }
+
+    fn find(dir: &Path, registry: &Path) -> Result<Option<Host>> {
+        let dir = std::path::absolute(dir).with_context(|| format!("resolve {}", dir.display()))?;
+        let record = registry::all(registry).into_iter().find(|record| record.is_in(&dir) && record.is_alive());
+        let Some(record) = record else { return Ok(None) };
+        let (socket, subnet) = (record.dir.join(SOCKET), record.subnet.parse()?);
+        Ok(Some(Host { socket, record, registry: registry.to_owned(), subnet, port: 0, lifeline: None, child: false }))
     }
 
     pub fn instance(&self) -> &str {
@@ -321,7 +325,7 @@ fn check_instance(name: &str) -> Result<()> {
 
 /// One name and one directory are one cluster.
 fn refuse_second(others: &[Record], instance: &str, dir: &Path) -> Result<()> {
-    let Some(other) = others.iter().find(|other| other.instance == instance || other.dir == dir) else {
+    let Some(other) = others.iter().find(|other| other.instance == instance || other.is_in(dir)) else {
         return Ok(());
     };
     bail!(

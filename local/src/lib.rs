@@ -14,10 +14,12 @@
 //!
 //! - [`Host`] is what the parent holds: spawn, kill, cut, heal, status, shutdown.
 //! - [`supervisor_main`] is what the hidden subcommand runs; the caller's program must dispatch to it before it starts any thread.
+//! - [`Folder`] is the cluster on disk: its remembered shape, and which files are its own.
 //! - [`plan`] names addresses and chooses the instance's subnet. Pure.
 
 mod children;
 mod client;
+mod folder;
 mod forward;
 mod frame;
 pub mod groups;
@@ -25,10 +27,12 @@ mod host;
 mod launch;
 pub mod plan;
 pub mod registry;
+mod resolver;
 mod spec;
 mod supervisor;
 mod switch;
 
+pub use folder::{Folder, Manifest};
 pub use host::{Host, LocalConfig};
 pub use spec::{Direction, NodeSpec, NodeStatus, Status};
 pub use supervisor::supervisor_main;

@@ -25,9 +25,22 @@ pub fn host_number(name: &str) -> Result<u64> {
     }
 }
 
+/// Checks that a subnet has addresses for this many nodes.
+pub fn check_size(servers: usize, agents: usize) -> Result<()> {
+    if servers > 80 || agents > 140 {
+        bail!("a local cluster has at most 80 servers and 140 agents");
+    }
+    Ok(())
+}
+
 /// The root namespace's end of an instance's uplink.
 pub fn uplink_device(instance: &str) -> String {
     format!("skl-{instance}")
+}
+
+/// Whether `skiff up` or `skiff demo` gave an instance its name: `l` and six hex digits.
+pub fn is_cluster_name(instance: &str) -> bool {
+    instance.strip_prefix('l').is_some_and(|hash| hash.len() == 6 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 /// Whether a name is a server's.

@@ -10,13 +10,11 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use skiff_netlink::route::Rt;
 
+use crate::folder::{Folder, SOCKET};
 use crate::{groups, plan};
 
 /// Where instances are recorded.
 pub const FOLDER: &str = "/run/skiff/local";
-
-/// The supervisor's socket, in the instance's directory.
-pub const SOCKET: &str = "supervisor.sock";
 
 /// One instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +34,11 @@ pub struct Record {
 }
 
 impl Record {
+    /// Whether the instance's directory is `dir`, by whatever path that is reached.
+    pub fn is_in(&self, dir: &Path) -> bool {
+        self.dir == dir || self.dir.canonicalize().is_ok_and(|own| dir.canonicalize().is_ok_and(|dir| dir == own))
+    }
+
     pub fn is_alive(&self) -> bool {
         started(self.pid) == Some(self.started)
     }
@@ -134,7 +137,14 @@ pub fn forget(folder: &Path, record: &Record) -> Result<()> {
     let socket = record.dir.join(SOCKET);
     gone(fs::remove_file(&socket)).with_context(|| format!("remove {}", socket.display()))?;
     if record.temporary {
-        gone(fs::remove_dir_all(&record.dir)).with_context(|| format!("remove {}", record.dir.display()))?;
+        match Folder::find(&record.dir)? {
+            Some(cluster) => drop(cluster.remove()?),
+            // Only tests run an instance that is not a cluster, in a scratch directory of their own.
+            None if !plan::is_cluster_name(&record.instance) => {
+                gone(fs::remove_dir_all(&record.dir)).with_context(|| format!("remove {}", record.dir.display()))?;
+            }
+            None => {}
+        }
     }
     let path = folder.join(format!("{}.json", record.instance));
     gone(fs::remove_file(&path)).with_context(|| format!("remove {}", path.display()))

@@ -23,6 +23,7 @@ use crate::forward::{self, Live};
 use crate::frame;
 use crate::launch::{LIFELINE_FD, READY_FD};
 use crate::plan;
+use crate::resolver::{self, Relays};
 use crate::spec::{Answer, NodeSpec, NodeStatus, Ready, Request, Status, SupervisorSpec};
 use crate::switch::Switch;
 
@@ -128,8 +129,13 @@ async fn run(mut supervisor: Supervisor, doors: Doors, lifeline: File) -> Result
     let mut ended = signal(SignalKind::child()).context("watch for ended processes")?;
     let mut stop = signal(SignalKind::terminate()).context("watch for SIGTERM")?;
     let mut parent = tokio::task::spawn(parent_gone(lifeline, supervisor.spec.tied));
+    let (mut relays, uplink) = (Relays::default(), supervisor.spec.uplink);
     loop {
+        if uplink {
+            relays.reconcile(supervisor.switch.ports().iter().map(|(name, port)| (name, &port.namespace)));
+        }
         tokio::select! {
+            () = tokio::time::sleep(resolver::RELOAD_EVERY), if uplink => {}
             _ = ended.recv() => {
                 for name in supervisor.children.reap() {
                     let how = supervisor.children.get(&name).and_then(|child| child.ended.clone());

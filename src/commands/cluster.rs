@@ -1,18 +1,28 @@
 //! A cluster of real server and agent processes on this one machine, each in a network namespace of its own: what `up`, `demo` and the tests share.
 
+use super::families::Families;
 use super::pressure;
 use crate::client::{Api, kubeconfig};
 use crate::registries::PullArgs;
 use crate::secrets;
-use crate::server::Files;
+use crate::server::{Files, write_token};
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 use skiff_identity::{Ca, Role, Subject, Token};
-use skiff_local::{Host, LocalConfig, NodeSpec};
+use skiff_local::{Folder, Host, LocalConfig, NodeSpec, plan};
 use skiff_pods::PressureConfig;
 use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+
+/// How long the nodes of a cluster may take to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the tokens of nodes that are added to a running cluster are valid.
+const TOKEN_LIFE: jiff::SignedDuration = jiff::SignedDuration::from_hours(1);
+
+/// An object that every cluster has.
+const DEFAULT_NAMESPACE: &str = "/api/v1/namespaces/default";
 
 /// How large, and where.
 #[derive(Clone, Debug)]
@@ -24,7 +34,7 @@ pub struct Shape {
     pub tied: bool,
     /// Pods reach what this machine reaches.
     pub uplink: bool,
-    pub families: super::families::Families,
+    pub families: Families,
     /// For every server and agent.
     pub registries: PullArgs,
 }
@@ -47,16 +57,46 @@ pub fn registry() -> PathBuf {
     PathBuf::from(skiff_local::registry::FOLDER)
 }
 
+/// Opens the folder of a cluster, or takes an empty one for a new cluster.
+pub fn claim(dir: &Path) -> anyhow::Result<Folder> {
+    anyhow::ensure!(
+        nix::unistd::geteuid().is_root(),
+        "a local cluster creates namespaces and network devices, which needs root: run it with sudo"
+    );
+    // A demo that was killed may have left its files in this very folder.
+    let _held = skiff_local::registry::lock(&registry())?;
+    skiff_local::registry::sweep(&registry())?;
+    Folder::claim(&std::path::absolute(dir)?)
+}
+
+/// The tokens with which nodes join.
+struct Tokens {
+    agent: Token,
+    server: Token,
+}
+
 impl Cluster {
-    /// Starts servers and agents; returns when every node is Ready and every server votes. A directory that had a cluster before keeps its data.
+    /// Starts servers and agents; returns when every node is Ready and every server votes. A folder that had a cluster before keeps its data.
     pub async fn start(shape: &Shape) -> anyhow::Result<Cluster> {
-        let dir = std::path::absolute(&shape.dir)?;
-        std::fs::create_dir_all(&dir).with_context(|| format!("making {}", dir.display()))?;
+        let mut folder = claim(&shape.dir)?;
+        if shape.tied && folder.manifest.servers > 0 {
+            let dir = folder.dir.display();
+            bail!(
+                "{dir} holds a cluster, which this command would delete; use another --dir, or `skiff down --dir {dir}` first"
+            );
+        }
+        Cluster::start_in(&mut folder, shape).await
+    }
+
+    /// As [`Cluster::start`], in a folder that is claimed already. The cluster keeps any nodes beyond those of `shape`.
+    pub async fn start_in(folder: &mut Folder, shape: &Shape) -> anyhow::Result<Cluster> {
+        let dir = folder.dir.clone();
+        let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
         let host = Host::create(LocalConfig {
             dir: dir.clone(),
             instance: instance(&dir),
             uplink: shape.uplink,
-            port: 0,
+            port: Some(folder.manifest.port).filter(is_free).unwrap_or(0),
             subnet: kept_subnet(&dir),
             tied: shape.tied,
             temporary: shape.tied,
@@ -64,15 +104,32 @@ impl Cluster {
             registry: registry(),
         })?;
         std::fs::write(dir.join("subnet"), host.subnet().to_string())?;
-        let api = Self::spawn_all(&host, &dir, shape)?;
-        let cluster = Cluster { host, dir, api };
-        cluster.wait_until_whole(shape).await?;
-        Ok(cluster)
+        if shape.registries != PullArgs::default() {
+            folder.manifest.node_flags = shape.registries.arguments();
+        }
+        Cluster::complete(host, folder, shape).await
     }
 
-    /// Writes the administrator's kubeconfig anew: the authority may be another one, and a certificate ends.
-    pub fn renew_kubeconfig(&self) -> anyhow::Result<()> {
-        write_kubeconfig(&self.host, &self.dir)
+    /// Starts the nodes of `folder` and `shape` that a running supervisor does not have yet, and waits until all are ready.
+    pub async fn complete(host: Host, folder: &mut Folder, shape: &Shape) -> anyhow::Result<Cluster> {
+        let dir = host.dir().to_owned();
+        let former_port = std::mem::replace(&mut folder.manifest.port, host.port());
+        if former_port != 0 && former_port != host.port() {
+            eprintln!("the API moved from port {former_port} to {}: update any copies of the kubeconfig", host.port());
+        }
+        folder.grow(shape.servers, shape.agents)?;
+        let families = shape.families.kept_in(&dir)?;
+        // The keys are created before any server runs, so that tokens and the kubeconfig exist from the start.
+        let files = Files::new(dir.join("s1"))?;
+        if !files.has_cluster() {
+            files.found()?;
+        }
+        let ca = Ca::load(files.ca()?)?;
+        write_kubeconfig(&host, &dir)?;
+        let cluster = Cluster { api: Api::from_kubeconfig(&dir.join("kubeconfig"))?, host, dir };
+        cluster.spawn_missing(folder, families, &ca).await?;
+        cluster.wait_for(async || cluster.not_ready(folder).await).await?;
+        Ok(cluster)
     }
 
     /// A cluster that runs already.
@@ -83,64 +140,82 @@ impl Cluster {
         Ok(Cluster { host, dir, api })
     }
 
-    /// The cluster's keys are made here, before any server runs: so tokens and the kubeconfig exist from the start.
-    fn spawn_all(host: &Host, dir: &Path, shape: &Shape) -> anyhow::Result<Api> {
-        let families = shape.families.kept_in(dir)?;
-        let files = Files::new(dir.join("s1"))?;
-        if !files.has_cluster() {
-            files.found()?;
+    async fn spawn_missing(&self, folder: &Folder, families: Families, ca: &Ca) -> anyhow::Result<()> {
+        let started = self.host.status()?.nodes;
+        let mut missing = folder.nodes();
+        missing.retain(|name| !started.iter().any(|node| node.name == *name));
+        // s1 accepts these tokens when it starts with them. A node that has joined before only compares their CA.
+        let generate = |role| anyhow::Ok(Token::generate(ca.hash()?, role));
+        let tokens = Tokens { agent: generate(Role::Agent)?, server: generate(Role::Server)? };
+        let starts_s1 = missing.iter().any(|name| name == "s1");
+        let has_joined = |name: &String| {
+            ["server/ca.key", "agent/node.crt"].iter().any(|file| self.dir.join(name).join(file).exists())
+        };
+        let (now, new): (Vec<_>, Vec<_>) = missing.into_iter().partition(|name| starts_s1 || has_joined(name));
+        now.iter().try_for_each(|name| self.spawn_node(name, folder, families, &tokens))?;
+        if new.is_empty() {
+            return Ok(());
         }
-        let pair = files.ca()?;
-        let ca = Ca::load(pair)?;
-        let (agent, server) = (Token::generate(ca.hash()?, Role::Agent), Token::generate(ca.hash()?, Role::Server));
-        write_kubeconfig(host, dir)?;
-        let first = std::net::SocketAddr::new(families.addresses(host.address("s1")?)[0], 6443).to_string();
-        // Where people on this machine reach the API, and with it the registry.
-        let front = format!("127.0.0.1:{}", host.port());
-        for n in 1..=shape.servers {
-            let name = format!("s{n}");
-            let address = families.addresses(host.address(&name)?)[0].to_string();
-            let data = dir.join(&name).display().to_string();
-            let mut argv =
-                words(&["server", "--name", &name, "--data-dir", &data, "--advertise", &address, "--no-agent"])?;
-            argv.extend(["--registry-name".into(), front.clone()]);
-            argv.extend(families.ranges(host.address(&name)?));
-            let secret = if n == 1 {
-                (secrets::BOOTSTRAP_TOKENS.1, format!("{agent},{server}"))
-            } else {
-                argv.extend(["--join".into(), first.clone()]);
-                (secrets::TOKEN.1, server.to_string())
-            };
-            argv.extend(shape.registries.arguments());
-            spawn(host, dir, &name, argv, secret)?;
-        }
-        for n in 1..=shape.agents {
-            let name = format!("a{n}");
-            let (data, cgroup) = (dir.join(&name).display().to_string(), host.cgroup(&name));
-            let mut argv =
-                words(&["agent", "--server", &first, "--node-name", &name, "--data-dir", &data, "--cgroup", &cgroup])?;
-            argv.extend(families.addresses(host.address(&name)?).iter().map(|ip| format!("--node-ip={ip}")));
-            argv.push(format!("--overlay={}", overlay_in(dir)));
-            // Memory and disk are this machine's, and whoever works at it has most of them.
-            argv.extend(pressure::arguments(&PressureConfig::none()));
-            argv.extend(shape.registries.arguments());
-            spawn(host, dir, &name, argv, (secrets::TOKEN.1, agent.to_string()))?;
-        }
-        Api::from_kubeconfig(&dir.join("kubeconfig"))
+        self.wait_for(async || self.api.get(DEFAULT_NAMESPACE).await.map(|_| None)).await?;
+        let create = |role| write_token(&self.api, ca.certificate(), role, Some(TOKEN_LIFE));
+        let adds_server = new.iter().any(|name| plan::is_server(name));
+        let server = if adds_server { create(Role::Server).await? } else { tokens.server };
+        let tokens = Tokens { agent: create(Role::Agent).await?, server };
+        new.iter().try_for_each(|name| self.spawn_node(name, folder, families, &tokens))
     }
 
-    async fn wait_until_whole(&self, shape: &Shape) -> anyhow::Result<()> {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
-            let state = self.state(shape).await;
-            match state {
-                Ok(None) => return Ok(()),
-                Ok(Some(missing)) if Instant::now() > deadline => {
-                    bail!("the cluster is not whole after 60 s: {missing}; the logs are in {}", self.dir.display())
-                }
-                Err(e) if Instant::now() > deadline => return Err(e),
-                _ => tokio::time::sleep(Duration::from_millis(20)).await,
+    fn spawn_node(&self, name: &str, folder: &Folder, families: Families, tokens: &Tokens) -> anyhow::Result<()> {
+        let (host, data) = (&self.host, self.dir.join(name).display().to_string());
+        let first = SocketAddr::new(families.addresses(host.address("s1")?)[0], plan::API_PORT).to_string();
+        let addresses = families.addresses(host.address(name)?);
+        let mut argv;
+        let secret = if plan::is_server(name) {
+            let address = addresses[0].to_string();
+            argv = words(&["server", "--name", name, "--data-dir", &data, "--advertise", &address, "--no-agent"])?;
+            // Where people on this machine reach the API, and with it the registry.
+            argv.extend(["--registry-name".into(), format!("127.0.0.1:{}", host.port())]);
+            argv.extend(families.ranges(host.address(name)?));
+            if name == "s1" {
+                (secrets::BOOTSTRAP_TOKENS.1, format!("{},{}", tokens.agent, tokens.server))
+            } else {
+                argv.extend(["--join".into(), first]);
+                (secrets::TOKEN.1, tokens.server.to_string())
             }
+        } else {
+            let cgroup = host.cgroup(name);
+            argv =
+                words(&["agent", "--server", &first, "--node-name", name, "--data-dir", &data, "--cgroup", &cgroup])?;
+            argv.extend(addresses.iter().map(|ip| format!("--node-ip={ip}")));
+            argv.push(format!("--overlay={}", overlay_in(&self.dir)));
+            // Memory and disk are this machine's, and whoever works at it has most of them.
+            argv.extend(pressure::arguments(&PressureConfig::none()));
+            (secrets::TOKEN.1, tokens.agent.to_string())
+        };
+        argv.extend(folder.manifest.node_flags.iter().cloned());
+        spawn(host, &self.dir, name, argv, secret)
+    }
+
+    /// Polls until `missing` reports nothing. Fails at once if a node's process exits.
+    async fn wait_for(&self, missing: impl AsyncFn() -> anyhow::Result<Option<String>>) -> anyhow::Result<()> {
+        let deadline = Instant::now() + READY_TIMEOUT;
+        loop {
+            for node in self.host.status()?.nodes {
+                if let Some(ended) = node.ended.filter(|_| node.pid.is_none()) {
+                    let log = std::fs::read_to_string(&node.log).unwrap_or_default();
+                    bail!("{} exited ({ended}): {}", node.name, log.lines().last().unwrap_or("its log is empty"));
+                }
+            }
+            let reason = match tokio::time::timeout(READY_TIMEOUT / 3, missing()).await {
+                Ok(Ok(None)) => return Ok(()),
+                Ok(Ok(Some(reason))) => reason,
+                Ok(Err(error)) => format!("the API does not serve: {error:#}"),
+                Err(_) => "the API does not respond".to_owned(),
+            };
+            if Instant::now() > deadline {
+                let (seconds, dir) = (READY_TIMEOUT.as_secs(), self.dir.display());
+                bail!("the cluster did not start within {seconds} s: {reason}; the logs are in {dir}");
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
@@ -162,26 +237,30 @@ impl Cluster {
         })?
     }
 
-    /// What is still missing, in words.
-    async fn state(&self, shape: &Shape) -> anyhow::Result<Option<String>> {
-        for node in self.host.status()?.nodes {
-            if let Some(ended) = node.ended.filter(|_| node.pid.is_none()) {
-                let log = std::fs::read_to_string(&node.log).unwrap_or_default();
-                let last = log.lines().last().unwrap_or("nothing in its log").to_owned();
-                bail!("{} ended ({ended}): {last}", node.name);
+    /// The first reason why the cluster is not ready. Stored status is not enough: after a reboot it dates from before.
+    async fn not_ready(&self, folder: &Folder) -> anyhow::Result<Option<String>> {
+        let nodes = self.api.get("/api/v1/nodes").await?;
+        for name in folder.nodes() {
+            if plan::is_server(&name) {
+                if !self.has(&name, DEFAULT_NAMESPACE)? {
+                    return Ok(Some(format!("the server {name} does not serve")));
+                }
+            } else if !items(&nodes).any(|node| node["metadata"]["name"] == name && is_ready(node)) {
+                return Ok(Some(format!("the node {name} is not Ready")));
+            } else {
+                let health = format!("/api/v1/nodes/{name}/proxy/healthz");
+                if self.api.send("GET", &health, "", bytes::Bytes::new()).await?.status().is_server_error() {
+                    return Ok(Some(format!("the agent {name} is not connected")));
+                }
             }
         }
-        let nodes = self.api.get("/api/v1/nodes").await?;
-        let ready = items(&nodes).filter(|n| is_ready(n)).count();
-        if ready < shape.agents {
-            return Ok(Some(format!("{ready} of {} nodes are Ready", shape.agents)));
-        }
+        let wanted = folder.manifest.servers;
         let slices = self.api.get("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes").await;
         let servers = slices.map_or(0, |s| {
             s["endpoints"].as_array().into_iter().flatten().flat_map(|e| e["addresses"].as_array()).map(Vec::len).sum()
         });
-        if shape.servers > 1 && servers < shape.servers {
-            return Ok(Some(format!("{servers} of {} servers serve", shape.servers)));
+        if wanted > 1 && servers < wanted {
+            return Ok(Some(format!("{servers} of {wanted} servers serve")));
         }
         Ok(None)
     }
@@ -198,8 +277,7 @@ pub fn overlay_in(dir: &Path) -> String {
 }
 
 pub fn keep_overlay(dir: &Path, overlay: &str) -> anyhow::Result<()> {
-    let kept = std::fs::create_dir_all(dir).and_then(|()| std::fs::write(dir.join("overlay"), overlay));
-    kept.with_context(|| format!("writing to {}", dir.display()))
+    std::fs::write(dir.join("overlay"), overlay).with_context(|| format!("writing to {}", dir.display()))
 }
 
 fn words(words: &[&str]) -> anyhow::Result<Vec<String>> {

@@ -1,35 +1,37 @@
 //! `skiff up`, `down` and `status`: a local cluster to work with.
 
-use super::cluster::{Cluster, Shape, items, keep_overlay, overlay_in, registry};
+use super::cluster::{Cluster, Shape, claim, items, keep_overlay, overlay_in, registry};
 use super::default_dir;
 use crate::registries::PullArgs;
-use skiff_local::Host;
+use skiff_local::{Folder, Host, Manifest, plan};
 use std::path::PathBuf;
 use std::process::ExitCode;
+
+const DOWN_FIRST: &str = "run `skiff down` first (which deletes its data)";
 
 /// Start a cluster on this machine
 #[derive(clap::Args, Debug)]
 pub struct UpArgs {
-    /// Servers: 1 or 3
-    #[arg(long, default_value_t = 1)]
-    servers: usize,
-    /// Nodes that run pods
-    #[arg(long, default_value_t = 2)]
-    agents: usize,
+    /// Number of servers, usually 1 or 3; a larger number adds servers [default: as before, or 1]
+    #[arg(long)]
+    servers: Option<usize>,
+    /// Number of nodes that run pods; a larger number adds nodes [default: as before, or 2]
+    #[arg(long)]
+    agents: Option<usize>,
     /// Which addresses nodes, pods and Services have; only IPv4 leads beyond this machine [default: ipv4]
     #[arg(long)]
     ip_family: Option<super::families::Families>,
     /// How pods of other nodes are reached; wireguard encrypts [default: as the last time, or auto]
     #[arg(long, value_parser = ["auto", "vxlan", "wireguard"])]
     overlay: Option<String>,
-    /// Where the cluster is kept
+    /// Folder of the cluster; it must be empty or absent for a new one
     #[arg(long, default_value_os_t = default_dir())]
     dir: PathBuf,
     #[command(flatten)]
     registries: PullArgs,
 }
 
-/// End the local cluster and remove every trace of it
+/// Stop the local cluster and delete the files that it created
 #[derive(clap::Args, Debug)]
 pub struct DownArgs {
     #[arg(long, default_value_os_t = default_dir())]
@@ -48,65 +50,84 @@ pub struct StatusArgs {
 
 pub async fn up(args: UpArgs) -> anyhow::Result<ExitCode> {
     let begun = std::time::Instant::now();
-    if let Some(wanted) = args.ip_family.filter(|_| args.dir.exists()) {
-        let has = wanted.kept_in(&args.dir)?;
-        anyhow::ensure!(
-            has == wanted,
-            "the cluster in {} is {has:?}: for other families, `skiff down` first (which removes its data)",
-            args.dir.display()
-        );
-    }
-    let cluster = match Cluster::open(&args.dir) {
-        // It runs: what died is started again.
-        Ok(cluster) => {
-            let has = overlay_in(&args.dir);
-            anyhow::ensure!(
-                args.overlay.is_none_or(|wanted| wanted == has),
-                "the cluster runs already, with --overlay {has}: for another, `skiff down` first (which removes its data)"
-            );
-            for node in cluster.host.status()?.nodes.into_iter().filter(|n| n.pid.is_none()) {
-                cluster.host.restart(&node.name)?;
-                tell!("{} was not running; it is started again", node.name);
-            }
-            if args.registries != PullArgs::default() {
-                eprintln!(
-                    "the cluster runs already, and keeps the flags about registries that it began with: for others, `skiff down` first (which removes its data)"
-                );
-            }
-            cluster.renew_kubeconfig()?;
-            cluster
+    plan::check_size(args.servers.unwrap_or(0), args.agents.unwrap_or(0))?;
+    let mut folder = claim(&args.dir)?;
+    // One `up` at a time: a second one waits, and then reads what the first has left.
+    let _turn = skiff_runtime::owned::turn(&folder.dir)?;
+    folder = Folder::find(&folder.dir)?.unwrap_or(folder);
+    let shape = shape(&args, &folder)?;
+    let cluster = match Host::open(&folder.dir, &registry()) {
+        Ok(host) => {
+            resume(&args, &host, &folder.manifest)?;
+            Cluster::complete(host, &mut folder, &shape).await?
         }
         Err(_) => {
-            args.overlay.iter().try_for_each(|overlay| keep_overlay(&args.dir, overlay))?;
-            let shape = Shape {
-                dir: args.dir.clone(),
-                servers: args.servers.max(1),
-                agents: args.agents,
-                tied: false,
-                uplink: true,
-                families: args.ip_family.unwrap_or_default(),
-                registries: args.registries,
-            };
-            Cluster::start(&shape).await?
+            args.overlay.iter().try_for_each(|overlay| keep_overlay(&folder.dir, overlay))?;
+            Cluster::start_in(&mut folder, &shape).await?
         }
     };
-    tell!("{} servers and {} agents are ready ({:.2} s)", args.servers, args.agents, begun.elapsed().as_secs_f64());
+    let Manifest { servers, agents, .. } = folder.manifest;
+    if shape.servers < servers || shape.agents < agents {
+        eprintln!("`skiff up` does not remove nodes: for a smaller cluster, {DOWN_FIRST}");
+    }
+    tell!("{servers} servers and {agents} agents are ready ({:.2} s)", begun.elapsed().as_secs_f64());
     tell!("export KUBECONFIG={}", cluster.dir.join("kubeconfig").display());
     Ok(ExitCode::SUCCESS)
 }
 
+/// The cluster that the flags ask for. A flag that is not given keeps what the folder's cluster has.
+fn shape(args: &UpArgs, folder: &Folder) -> anyhow::Result<Shape> {
+    if let Some(wanted) = args.ip_family {
+        let has = wanted.kept_in(&folder.dir)?;
+        let (dir, name) = (folder.dir.display(), format!("{has:?}").to_lowercase());
+        anyhow::ensure!(has == wanted, "the cluster in {dir} has --ip-family {name}: for another, {DOWN_FIRST}");
+    }
+    let Manifest { servers, agents, .. } = folder.manifest;
+    Ok(Shape {
+        dir: folder.dir.clone(),
+        servers: args.servers.unwrap_or(servers).max(1),
+        agents: args.agents.unwrap_or(if servers == 0 { 2 } else { agents }),
+        tied: false,
+        uplink: true,
+        families: args.ip_family.unwrap_or_default(),
+        registries: args.registries.clone(),
+    })
+}
+
+/// Checks the flags against a cluster that is running, and restarts the nodes that have exited.
+fn resume(args: &UpArgs, host: &Host, manifest: &Manifest) -> anyhow::Result<()> {
+    let has = overlay_in(host.dir());
+    anyhow::ensure!(
+        args.overlay.as_ref().is_none_or(|wanted| *wanted == has),
+        "the cluster runs already, with --overlay {has}: for another, {DOWN_FIRST}"
+    );
+    if args.registries != PullArgs::default() && args.registries.arguments() != manifest.node_flags {
+        eprintln!(
+            "the cluster runs already, and keeps the registry flags that it started with: for others, {DOWN_FIRST}"
+        );
+    }
+    for node in host.status()?.nodes.into_iter().filter(|node| node.pid.is_none()) {
+        host.restart(&node.name)?;
+        tell!("{} was not running; it is started again", node.name);
+    }
+    Ok(())
+}
+
 pub async fn down(args: DownArgs) -> anyhow::Result<ExitCode> {
     let dir = std::path::absolute(&args.dir)?;
-    match Host::open(&dir, &registry()) {
-        Ok(host) => host.shutdown()?,
-        Err(_) => drop(skiff_local::registry::sweep(&registry())?),
+    anyhow::ensure!(nix::unistd::geteuid().is_root(), "removing a local cluster needs root: run it with sudo");
+    let had_files = Folder::find(&dir)?.is_some();
+    let was_running = Host::stop(&dir, &registry())?;
+    // Read again: the files of a demo are removed with its processes.
+    let kept = Folder::find(&dir)?.map(Folder::remove).transpose()?.unwrap_or_default();
+    if had_files || was_running {
+        tell!("the local cluster in {} is gone", dir.display());
+    } else {
+        tell!("there is no local cluster in {}; nothing was removed", dir.display());
     }
-    // Whatever is there of a cluster, also of one that never came up; any other folder is none of ours.
-    let signs = ["kubeconfig", "subnet", "supervisor.json"];
-    if signs.iter().any(|name| dir.join(name).exists()) {
-        std::fs::remove_dir_all(&dir)?;
+    if !kept.is_empty() {
+        tell!("kept what the cluster did not create: {}", kept.join(", "));
     }
-    tell!("the local cluster in {} is gone", dir.display());
     Ok(ExitCode::SUCCESS)
 }
 

@@ -18,7 +18,7 @@ const STRICT: &str = "127.0.0.1:5001";
 const UNKNOWN: &str = "127.0.0.1:5002";
 
 pub fn from_a_private_registry() -> anyhow::Result<()> {
-    let local = up()?;
+    let (local, _inputs) = up()?;
     let (archive, store) = (local.dir.join("busybox.tar"), ImageStore::open(&local.dir.join("theirs"), &[])?);
     busybox::archive(&local, "example.local/busybox:1", &archive, |image| image)?;
     let image = store.import(std::fs::File::open(&archive)?)?.pop().context("an image")?;
@@ -61,23 +61,26 @@ fn by_a_secret(local: &Local) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn up() -> anyhow::Result<Local> {
+/// The cluster, and the folder of the files that its flags name.
+fn up() -> anyhow::Result<(Local, Local)> {
     let (local, version) = (Local::new("pulls"), "credentialprovider.kubelet.k8s.io/v1");
-    std::fs::create_dir_all(&local.dir)?;
+    // `up` needs an empty folder.
+    let inputs = Local::new("pulls-inputs");
+    std::fs::create_dir_all(&inputs.dir)?;
     let answer = json!({"apiVersion": version, "kind": "CredentialProviderResponse", "cacheKeyType": "Global",
         "auth": {HOST: {"username": "user", "password": "right"}}});
     let config = json!({"apiVersion": "kubelet.config.k8s.io/v1", "kind": "CredentialProviderConfig", "providers": [
         {"name": "echo", "apiVersion": version, "matchImages": [HOST], "defaultCacheDuration": "1h", "args": [answer.to_string()]}]});
-    let config = local.file("providers.json", config.to_string())?;
+    let config = inputs.file("providers.json", config.to_string())?;
     // With an authority, a registry on the loopback is spoken to as any other.
-    let ca = local.file("theirs.crt", rcgen::generate_simple_self_signed(["theirs".to_owned()])?.cert.pem())?;
+    let ca = inputs.file("theirs.crt", rcgen::generate_simple_self_signed(["theirs".to_owned()])?.cert.pem())?;
     let words = format!(
         "up --agents 2 --dir {} --registry-ca {HOST}={ca} --registry-ca {STRICT}={ca} --insecure-registry {HOST} \
          --image-credential-provider-config {config} --image-credential-provider-bin-dir /bin",
         local.dir()
     );
     local.run(&words.split(' ').collect::<Vec<_>>())?;
-    Ok(local)
+    Ok((local, inputs))
 }
 
 /// Gives one image by any name, until what is returned goes; its layer not before that is `released`.

@@ -181,6 +181,10 @@ pub fn resolver(spec: &PodSpec, namespace: &str, cluster_dns: &[String], domain:
             resolver.options.push(option.value.as_ref().map_or(name.clone(), |value| format!("{name}:{value}")));
         }
     }
+    if resolver.nameservers.is_empty() && policy != "None" {
+        // The node has only loopback resolvers. A pod cannot reach them, but cluster DNS forwards to them.
+        resolver.nameservers = cluster_dns.to_vec();
+    }
     let mut seen = std::collections::BTreeSet::new();
     resolver.nameservers.retain(|server| seen.insert(server.clone()));
     resolver.searches.retain(|domain| seen.insert(domain.clone()));

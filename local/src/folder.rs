@@ -1,0 +1,277 @@
+//! The folder of a local cluster: what the cluster remembers in it, and which entries are the cluster's own.
+//!
+//! The user names the folder, so it is never deleted recursively. A new cluster needs an empty one, and removal deletes a fixed list of
+//! entries. Releases before 0.2 wrote no manifest and accepted any folder; their clusters are recognised by the supervisor's file.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail};
+use serde::{Deserialize, Serialize};
+use skiff_runtime::data_format;
+
+use crate::plan;
+use crate::spec::SupervisorSpec;
+
+/// The supervisor's socket.
+pub const SOCKET: &str = "supervisor.sock";
+/// The supervisor's [`SupervisorSpec`].
+pub const SPEC: &str = "supervisor.json";
+/// The supervisor's output.
+pub const LOG: &str = "supervisor.log";
+const MANIFEST: &str = "skiff-cluster.json";
+const UNFINISHED: &str = ".skiff-cluster.tmp";
+/// The cluster's files apart from those of its nodes. The two that identify it come last, so that an interrupted removal can be repeated.
+const FILES: [&str; 11] = [
+    "kubeconfig",
+    "subnet",
+    "overlay",
+    "families",
+    SOCKET,
+    LOG,
+    UNFINISHED,
+    data_format::UNFINISHED,
+    data_format::FILE,
+    SPEC,
+    MANIFEST,
+];
+/// What a server or an agent creates in its data directory.
+const NODE_DIRS: [&str; 3] = ["server", "agent", "logs"];
+
+/// What a cluster remembers across reboots.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    pub servers: usize,
+    pub agents: usize,
+    /// The API's port on 127.0.0.1; 0 until the first start.
+    pub port: u16,
+    /// Flags that every server and agent is given.
+    pub node_flags: Vec<String>,
+    /// The folder existed before the cluster, and stays when the cluster is removed.
+    pub keep_folder: bool,
+}
+
+/// A folder that holds a local cluster.
+#[derive(Debug)]
+pub struct Folder {
+    pub dir: PathBuf,
+    pub manifest: Manifest,
+}
+
+impl Folder {
+    /// Reads the cluster in `dir`, if there is one. Changes nothing.
+    ///
+    /// # Errors
+    /// A newer release wrote the folder, or its manifest is damaged.
+    pub fn find(dir: &Path) -> Result<Option<Folder>> {
+        let file = dir.join(MANIFEST);
+        let manifest = if file.exists() {
+            data_format::check(dir)?;
+            let bytes = fs::read(&file).with_context(|| format!("read {}", file.display()))?;
+            let manifest = serde_json::from_slice(&bytes);
+            Some(manifest.with_context(|| format!("{} is damaged; delete it to have it rebuilt", file.display()))?)
+        } else {
+            infer_manifest(dir)
+        };
+        Ok(manifest.map(|manifest| Folder { dir: dir.to_owned(), manifest }))
+    }
+
+    /// Opens the cluster in `dir`, or takes an absent or empty folder for a new one.
+    ///
+    /// # Errors
+    /// As for [`Folder::find`], or the folder holds other files.
+    pub fn claim(dir: &Path) -> Result<Folder> {
+        let folder = match Folder::find(dir)? {
+            Some(folder) => folder,
+            None => {
+                let keep_folder = dir.exists();
+                fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
+                if let Some(name) = entries(dir).iter().find(|name| *name != "lost+found" && *name != UNFINISHED) {
+                    bail!(
+                        "{} is not empty (it has {name:?}) and holds no local cluster; give an empty or new folder with --dir",
+                        dir.display()
+                    );
+                }
+                Folder { dir: dir.to_owned(), manifest: Manifest { keep_folder, ..Manifest::default() } }
+            }
+        };
+        folder.save()?;
+        data_format::mark(dir)?;
+        Ok(folder)
+    }
+
+    /// The names of the cluster's servers and agents, servers first.
+    pub fn nodes(&self) -> Vec<String> {
+        node_names(self.manifest.servers, self.manifest.agents)
+    }
+
+    /// Raises the number of servers and agents to at least these, and saves the manifest.
+    ///
+    /// # Errors
+    /// There are too many, or another file has the name that a new node's files would have.
+    pub fn grow(&mut self, servers: usize, agents: usize) -> Result<()> {
+        let (servers, agents) = (servers.max(self.manifest.servers), agents.max(self.manifest.agents));
+        plan::check_size(servers, agents)?;
+        let known = self.nodes();
+        for node in node_names(servers, agents).iter().filter(|node| !known.contains(node)) {
+            let files = [self.dir.join(node), self.dir.join(format!("{node}.log"))];
+            if let Some(taken) = files.iter().find(|file| file.symlink_metadata().is_ok())
+                && !has_run(&self.dir, node)
+            {
+                bail!("cannot add the node {node}: {} is not the cluster's; move it away", taken.display());
+            }
+        }
+        (self.manifest.servers, self.manifest.agents) = (servers, agents);
+        self.save()
+    }
+
+    /// Writes the manifest atomically, if it has changed.
+    pub fn save(&self) -> Result<()> {
+        let (file, unfinished) = (self.dir.join(MANIFEST), self.dir.join(UNFINISHED));
+        let bytes = serde_json::to_vec_pretty(&self.manifest)?;
+        if fs::read(&file).is_ok_and(|stored| stored == bytes) {
+            return Ok(());
+        }
+        let write = || -> io::Result<()> {
+            let mut new = File::create(&unfinished)?;
+            new.write_all(&bytes)?;
+            new.sync_all()?;
+            fs::rename(&unfinished, &file)?;
+            File::open(&self.dir)?.sync_all()
+        };
+        write().with_context(|| format!("write {}", file.display()))
+    }
+
+    /// Deletes what the cluster, which has stopped, created. Returns the names of the other entries, which stay.
+    ///
+    /// # Errors
+    /// Something is mounted among a node's files, or an entry cannot be deleted.
+    pub fn remove(self) -> Result<Vec<String>> {
+        // In reverse, so that an interrupted removal of an older cluster leaves nodes that are numbered from 1.
+        for node in self.nodes().iter().rev() {
+            for dir in NODE_DIRS.map(|name| self.dir.join(node).join(name)) {
+                reject_mounts(&dir)?;
+                absent_is_ok(fs::remove_dir_all(&dir), &dir)?;
+            }
+            let _ = fs::remove_dir(self.dir.join(node));
+            let log = self.dir.join(format!("{node}.log"));
+            absent_is_ok(fs::remove_file(&log), &log)?;
+        }
+        for file in FILES.map(|name| self.dir.join(name)) {
+            absent_is_ok(fs::remove_file(&file), &file)?;
+        }
+        if !self.manifest.keep_folder {
+            let _ = fs::remove_dir(&self.dir);
+        }
+        Ok(entries(&self.dir))
+    }
+}
+
+/// Rebuilds the manifest of a cluster that `skiff up` or `skiff demo` of a release before 0.2 created.
+fn infer_manifest(dir: &Path) -> Option<Manifest> {
+    let spec: SupervisorSpec = serde_json::from_slice(&fs::read(dir.join(SPEC)).ok()?).ok()?;
+    if !plan::is_cluster_name(&spec.instance) {
+        return None;
+    }
+    let count = |kind: char| (1..).take_while(|number| has_run(dir, &format!("{kind}{number}"))).count();
+    let kubeconfig = fs::read_to_string(dir.join("kubeconfig")).unwrap_or_default();
+    let port = kubeconfig.split_once("https://127.0.0.1:").and_then(|(_, rest)| {
+        let digits = rest.split(|c: char| !c.is_ascii_digit()).next()?;
+        digits.parse().ok()
+    });
+    Some(Manifest { servers: count('s'), agents: count('a'), port: port.unwrap_or(0), ..Manifest::default() })
+}
+
+/// Whether a node of this name has left its log and its data in the folder.
+fn has_run(dir: &Path, node: &str) -> bool {
+    let data = if plan::is_server(node) { "server" } else { "agent" };
+    dir.join(format!("{node}.log")).is_file() && dir.join(node).join(data).is_dir()
+}
+
+fn node_names(servers: usize, agents: usize) -> Vec<String> {
+    (1..=servers).map(|number| format!("s{number}")).chain((1..=agents).map(|number| format!("a{number}"))).collect()
+}
+
+fn entries(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut names: Vec<String> = entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+    names.sort();
+    names
+}
+
+/// The cluster's own mounts ended with its mount namespace, so any mount that is left shows the user's files.
+fn reject_mounts(dir: &Path) -> Result<()> {
+    let Ok(dir) = dir.canonicalize() else { return Ok(()) };
+    let mounts = fs::read("/proc/self/mountinfo").context("read /proc/self/mountinfo")?;
+    for point in String::from_utf8_lossy(&mounts).lines().filter_map(|line| line.split(' ').nth(4)) {
+        let point = point.replace("\\040", " ");
+        if Path::new(&point).starts_with(&dir) {
+            bail!("{point} is a mount point among the cluster's files; unmount it and run `skiff down` again");
+        }
+    }
+    Ok(())
+}
+
+fn absent_is_ok(removed: io::Result<()>, path: &Path) -> Result<()> {
+    match removed {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("remove {}", path.display()))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn folder_with(name: &str, files: &[(&str, &str)]) -> PathBuf {
+        let dir = std::env::temp_dir().join(format!("skiff-folder-{name}-{}", std::process::id()));
+        for (file, text) in files {
+            fs::create_dir_all(dir.join(file).parent().unwrap()).unwrap();
+            fs::write(dir.join(file), text).unwrap();
+        }
+        dir
+    }
+
+    #[test]
+    fn files_with_our_names_do_not_make_a_cluster() {
+        let names = ["kubeconfig", "subnet", "supervisor.json", "s1.log", "s1/server/ca.key"];
+        let dir = folder_with("foreign", &names.map(|name| (name, "{}")));
+        assert!(Folder::find(&dir).unwrap().is_none());
+        assert!(Folder::claim(&dir).unwrap_err().to_string().contains("is not empty"));
+        assert_eq!(entries(&dir).len(), names.len());
+        fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn cluster_of_an_older_release_is_removed_from_among_other_files() {
+        let spec = r#"{"instance": "l0a1b2c", "dir": "/x", "socket": "/x/s", "subnet": "", "uplink": true, "port": 0, "tied": false}"#;
+        let ours = ["s1.log", "s1/server/ca.key", "a1.log", "a1/agent/lock", "a1/logs/x", "a2.log", "a2/agent/lock"];
+        let mut files = vec![(SPEC, spec), ("kubeconfig", "server: https://127.0.0.1:40123\n")];
+        files.extend(ours.iter().chain(&["thesis.txt", "a2/notes", "a3/agent/notes"]).map(|name| (*name, "")));
+        let dir = folder_with("older", &files);
+        let mut folder = Folder::claim(&dir).unwrap();
+        assert_eq!(folder.manifest, Manifest { servers: 1, agents: 2, port: 40123, ..Manifest::default() });
+        assert!(folder.grow(1, 3).unwrap_err().to_string().contains("cannot add the node a3"));
+        assert_eq!(folder.remove().unwrap(), ["a2", "a3", "thesis.txt"]);
+        assert_eq!(entries(&dir.join("a2")), ["notes"]);
+        fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn folder_is_removed_only_if_the_cluster_created_it() {
+        let dir = folder_with("new", &[]);
+        let mut folder = Folder::claim(&dir).unwrap();
+        folder.grow(3, 2).unwrap();
+        folder.grow(1, 4).unwrap();
+        assert!(folder.grow(1, usize::MAX).is_err());
+        let found = Folder::find(&dir).unwrap().unwrap();
+        assert_eq!((found.manifest.servers, found.manifest.agents), (3, 4));
+        found.remove().unwrap();
+        fs::create_dir(&dir).unwrap();
+        Folder::claim(&dir).unwrap().remove().unwrap();
+        fs::remove_dir(dir).unwrap();
+    }
+}
