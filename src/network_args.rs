@@ -10,7 +10,7 @@ pub struct NetworkArgs {
     /// The address at which other nodes reach this one; with IPv4 and IPv6 one of each, in the same order on all nodes [default: that towards the server]
     #[arg(long, value_delimiter = ',')]
     pub node_ip: Vec<IpAddr>,
-    /// How pods of other nodes are reached, the same on all nodes: by routes within a subnet and VXLAN beyond it, by VXLAN always, encrypted, or as CNI plugins see to it
+    /// How pods of other nodes are reached, the same on all nodes: by routes where they work and VXLAN elsewhere, by VXLAN always, encrypted, or as CNI plugins see to it
     #[arg(long, default_value = "auto", value_parser = ["auto", "vxlan", "wireguard", "none"], requires_if("none", "cni_dir"))]
     overlay: String,
     /// Let the CNI plugins in this directory make pods' links; NetworkPolicies then hold only if one of them sees to it
@@ -19,9 +19,12 @@ pub struct NetworkArgs {
     /// Where their configuration is [default: /etc/cni/net.d]
     #[arg(long, value_name = "DIR", requires = "cni_dir")]
     pub cni_conf_dir: Option<PathBuf>,
-    /// Send no probes to other nodes: this one is Ready without, and finds no narrow ways
+    /// Send no probes to other nodes: this one is Ready without them, measures no path MTU and never falls back to VXLAN
     #[arg(long)]
     pub no_peer_probes: bool,
+    /// Add no accept rules for cluster traffic to the host's firewall (Docker, ufw, firewalld, nftables)
+    #[arg(long)]
+    pub no_firewall_rules: bool,
     /// The largest packet of new pods, bytes [default: what the node's device takes, less the overlay's headers]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1280..=65_535))]
     pub mtu: Option<u32>,
@@ -56,6 +59,7 @@ impl NetworkArgs {
             .chain(self.cni_dir.iter().map(|dir| format!("--cni-dir={}", dir.display())))
             .chain(self.cni_conf_dir.iter().map(|dir| format!("--cni-conf-dir={}", dir.display())))
             .chain(self.no_peer_probes.then(|| "--no-peer-probes".into()))
+            .chain(self.no_firewall_rules.then(|| "--no-firewall-rules".into()))
             .chain([format!("--overlay={}", self.overlay)])
             .collect()
     }

@@ -8,12 +8,14 @@
 //! - [`socket`]: requests, dumps and atomic batches, and errors that carry the kernel's own words.
 //! - [`route`]: links, addresses, routes, neighbours, rates (rtnetlink(7)).
 //! - [`nft`]: nftables objects, expressions and batches.
+//! - [`monitor`]: notifications about changes to all of these.
 //! - [`conntrack`]: finding and deleting tracked flows.
 //! - [`wireguard`]: the keys and peers of the kernel's WireGuard.
 //! - [`cidr`]: a range of addresses.
 
 pub mod cidr;
 pub mod conntrack;
+pub mod monitor;
 pub mod netns;
 pub mod nft;
 pub mod route;

@@ -11,6 +11,8 @@ const REPLACE: i32 = libc::NLM_F_CREATE | libc::NLM_F_REPLACE;
 const IFLA_LINKINFO: u16 = libc::IFLA_LINKINFO;
 const IFLA_INFO_KIND: u16 = 1;
 const IFLA_INFO_DATA: u16 = 2;
+const IFLA_VXLAN_LOCAL: u16 = 4;
+const IFLA_VXLAN_LOCAL6: u16 = 17;
 const VETH_INFO_PEER: u16 = 1;
 const IFINFO_LENGTH: usize = 16;
 const UP: u32 = libc::IFF_UP as u32;
@@ -28,6 +30,17 @@ pub struct Link {
     pub mac: Option<Mac>,
     pub mtu: u32,
     pub up: bool,
+    /// The outer source address of a VXLAN device.
+    pub tunnel_source: Option<IpAddr>,
+}
+
+/// A permanent neighbour entry, or a forwarding entry of a VXLAN device.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Neighbour {
+    pub device: u32,
+    /// In a forwarding entry, the remote machine.
+    pub ip: IpAddr,
+    pub mac: Mac,
 }
 
 /// One end of a veth pair to be made.
@@ -159,10 +172,8 @@ impl Rt {
     /// Makes a VXLAN device that learns nothing by itself: `id` and UDP `port` name the overlay, `local` is the outer source address.
     pub fn add_vxlan(&mut self, name: &str, id: u32, port: u16, local: IpAddr, mac: Mac, mtu: u32) -> Result<()> {
         const IFLA_VXLAN_ID: u16 = 1;
-        const IFLA_VXLAN_LOCAL: u16 = 4;
         const IFLA_VXLAN_LEARNING: u16 = 7;
         const IFLA_VXLAN_PORT: u16 = 15;
-        const IFLA_VXLAN_LOCAL6: u16 = 17;
         let mut message = Message::new(libc::RTM_NEWLINK, CREATE);
         message
             .raw(&[0; IFINFO_LENGTH])
@@ -289,6 +300,30 @@ impl Rt {
         gone_is_fine(self.socket.request(&what, route_message(libc::RTM_DELROUTE, 0, route)))
     }
 
+    /// The permanent ARP and NDP entries.
+    pub fn neighbours(&mut self) -> Result<Vec<Neighbour>> {
+        self.permanent_entries(libc::AF_UNSPEC)
+    }
+
+    /// The permanent forwarding entries that lead to another machine.
+    pub fn forwardings(&mut self) -> Result<Vec<Neighbour>> {
+        self.permanent_entries(libc::AF_BRIDGE)
+    }
+
+    fn permanent_entries(&mut self, family: libc::c_int) -> Result<Vec<Neighbour>> {
+        let mut found = Vec::new();
+        let mut message = Message::new(libc::RTM_GETNEIGH, 0);
+        message.raw(&[family as u8]).raw(&[0; 8]);
+        self.socket.dump("list the neighbours", message, |_, payload| found.extend(permanent_neighbour_of(payload)))?;
+        Ok(found)
+    }
+
+    pub fn set_mac(&mut self, index: u32, mac: Mac) -> Result<()> {
+        let mut message = Message::new(libc::RTM_SETLINK, 0);
+        message.raw(&header_for(index)).attr(libc::IFLA_ADDRESS, &mac);
+        self.socket.request(&format!("set the MAC address of device {index}"), message)
+    }
+
     /// Says once and for all which link-layer address an IP has on a device: nobody asks by ARP.
     pub fn add_neighbour(&mut self, device: u32, ip: IpAddr, mac: Mac) -> Result<()> {
         let mut message = neighbour_message(libc::RTM_NEWNEIGH, REPLACE, wire::family(ip).into(), device, 0);
@@ -354,6 +389,21 @@ fn link_of(payload: &[u8]) -> Option<Link> {
         mac: wire::find(attributes, libc::IFLA_ADDRESS).and_then(|mac| mac.try_into().ok()),
         mtu: wire::find(attributes, libc::IFLA_MTU).and_then(wire::number).unwrap_or(0),
         up: wire::number(&payload[8..])? & UP != 0,
+        tunnel_source: wire::find(attributes, IFLA_LINKINFO).and_then(tunnel_source_of),
+    })
+}
+
+fn tunnel_source_of(info: &[u8]) -> Option<IpAddr> {
+    let data = wire::find(info, IFLA_INFO_DATA).filter(|_| wire::find(info, IFLA_INFO_KIND) == Some(b"vxlan\0"))?;
+    wire::address(wire::find(data, IFLA_VXLAN_LOCAL).or_else(|| wire::find(data, IFLA_VXLAN_LOCAL6))?)
+}
+
+fn permanent_neighbour_of(payload: &[u8]) -> Option<Neighbour> {
+    let attributes = payload.get(12..)?;
+    (u16::from_ne_bytes([payload[8], payload[9]]) & NUD_PERMANENT != 0).then_some(Neighbour {
+        device: wire::number(&payload[4..])?,
+        ip: wire::address(wire::find(attributes, libc::NDA_DST)?)?,
+        mac: wire::find(attributes, libc::NDA_LLADDR)?.try_into().ok()?,
     })
 }
 

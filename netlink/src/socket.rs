@@ -1,7 +1,7 @@
 //! A netlink socket: a request and its answer, a dump, an atomic batch of netfilter changes.
 
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 use nix::sys::socket::{
     AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, send, setsockopt, socket,
@@ -18,6 +18,11 @@ const SEND_BYTES_MAX: usize = 16 << 20;
 const RECEIVE_BYTES_MAX: usize = 4 << 20;
 /// A dump that the kernel marked as interrupted is read again this often.
 const DUMP_TRIES: u32 = 10;
+
+/// The upper half of the port id of every socket through which Skiff changes nftables ("SK"). The kernel assigns process ids and negative numbers.
+const PORT_TAG: u16 = 0x534b;
+/// Queued notifications: enough for another program that loads a few hundred thousand set elements in one transaction.
+const NOTIFICATION_BYTES_MAX: usize = 32 << 20;
 
 const NLMSG_ERROR: u16 = libc::NLMSG_ERROR as u16;
 const NLMSG_DONE: u16 = libc::NLMSG_DONE as u16;
@@ -77,33 +82,71 @@ impl Socket {
         Socket::open(SockProtocol::NetlinkNetFilter, "open a netfilter netlink socket")
     }
 
+    /// The same, with a port id that [`Socket::ignore_tagged_senders`] recognises.
+    pub(crate) fn netfilter_tagged() -> Result<Socket> {
+        let ports = (0..=u16::MAX).map(|n| u32::from(PORT_TAG) << 16 | u32::from(n));
+        Socket::open_at(SockProtocol::NetlinkNetFilter, "open a netfilter netlink socket", ports)
+    }
+
     /// Families that are found by name.
     pub fn generic() -> Result<Socket> {
         Socket::open(SockProtocol::NetlinkGeneric, "open a generic netlink socket")
     }
 
     fn open(protocol: SockProtocol, what: &str) -> Result<Socket> {
+        Socket::open_at(protocol, what, std::iter::once(0))
+    }
+
+    /// Binds to the first free port id; 0 lets the kernel choose.
+    fn open_at(protocol: SockProtocol, what: &str, ports: impl Iterator<Item = u32>) -> Result<Socket> {
         let fail = |error: nix::Error| Error::new(what, error);
         let fd = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol).map_err(fail)?;
-        bind(fd.as_raw_fd(), &NetlinkAddr::new(0, 0)).map_err(fail)?;
+        let (mut attempts, taken) =
+            (ports.map(|port| bind(fd.as_raw_fd(), &NetlinkAddr::new(port, 0))), Err(nix::Error::EADDRINUSE));
+        attempts.find(|bound| *bound != taken).unwrap_or(taken).map_err(fail)?;
         setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::new(ANSWER_WITHIN_S, 0)).map_err(fail)?;
         setsockopt(&fd, sockopt::SndBufForce, &SEND_BYTES_MAX).map_err(fail)?;
         setsockopt(&fd, sockopt::RcvBufForce, &RECEIVE_BYTES_MAX).map_err(fail)?;
         // Without these two an error is only a number, and carries the request back with it. Old kernels lack them; the number is enough then.
         for option in [libc::NETLINK_EXT_ACK, libc::NETLINK_CAP_ACK] {
-            let on: libc::c_int = 1;
-            // SAFETY: the option's value is one int, and its length is given.
-            unsafe {
-                libc::setsockopt(
-                    fd.as_raw_fd(),
-                    libc::SOL_NETLINK,
-                    option,
-                    (&raw const on).cast(),
-                    size_of_val(&on) as libc::socklen_t,
-                );
-            }
+            let _ = set_option(&fd, libc::SOL_NETLINK, option, &1);
         }
         Ok(Socket { fd, sequence: 1, buffer: vec![0; 256 << 10] })
+    }
+
+    /// Joins multicast groups.
+    pub(crate) fn subscribe(&self, groups: &[u32]) -> Result<()> {
+        let join = |group| set_option(&self.fd, libc::SOL_NETLINK, libc::NETLINK_ADD_MEMBERSHIP, group);
+        setsockopt(&self.fd, sockopt::RcvBufForce, &NOTIFICATION_BYTES_MAX)
+            .and_then(|()| groups.iter().try_for_each(join))
+            .map_err(|error| Error::new("subscribe to netlink notifications", error))
+    }
+
+    /// Makes the kernel discard the notifications that Skiff's own changes cause, so that they neither wake the reader nor fill its buffer.
+    pub(crate) fn ignore_tagged_senders(&self) -> Result<()> {
+        let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
+        // Classic BPF loads in network byte order; `nlmsg_pid` is in host byte order, at offset 12.
+        let mut program = [
+            step(libc::BPF_LD | libc::BPF_H | libc::BPF_ABS, 0, if cfg!(target_endian = "little") { 14 } else { 12 }),
+            step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, PORT_TAG.to_be().into()),
+            step(libc::BPF_RET | libc::BPF_K, 0, 0),
+            step(libc::BPF_RET | libc::BPF_K, 0, u32::MAX),
+        ];
+        let filter = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
+        set_option(&self.fd, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, &filter)
+            .map_err(|error| Error::new("filter netlink notifications", error))
+    }
+
+    /// Reads the pending notifications without blocking. Returns false if some were lost.
+    pub(crate) fn drain(&mut self, mut each: impl FnMut(wire::Received<'_>)) -> bool {
+        let mut is_complete = true;
+        loop {
+            match recv(self.fd.as_raw_fd(), &mut self.buffer, MsgFlags::MSG_DONTWAIT) {
+                Ok(length) => wire::messages(&self.buffer[..length]).for_each(&mut each),
+                Err(nix::Error::ENOBUFS) => is_complete = false,
+                Err(_) => return is_complete,
+            }
+        }
     }
 
     /// Sends one message and waits for the kernel's yes or no. `what` names the attempt in an error.
@@ -215,6 +258,19 @@ impl Socket {
             }
         }
     }
+}
+
+impl AsFd for Socket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.fd.as_fd()
+    }
+}
+
+fn set_option<T>(fd: &OwnedFd, level: i32, option: i32, value: &T) -> nix::Result<()> {
+    let length = size_of::<T>() as libc::socklen_t;
+    // SAFETY: the kernel reads at most `length` bytes of `value`.
+    let result = unsafe { libc::setsockopt(fd.as_raw_fd(), level, option, std::ptr::from_ref(value).cast(), length) };
+    nix::Error::result(result).map(drop)
 }
 
 /// What an NLMSG_ERROR says: an error number (0 is yes) and perhaps the kernel's sentence.

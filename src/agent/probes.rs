@@ -65,8 +65,27 @@ impl Standing {
     }
 }
 
+/// Starts the threads that keep the node's network working on a host that other software changes.
+fn maintain(options: &Options, link: &Link, network: &Network) -> anyhow::Result<()> {
+    let events = link.clone();
+    network.start_repairs(move |message| events.warn("NetworkRepaired", message))?;
+    if !options.network.no_peer_probes && options.network.overlay() == Overlay::Auto {
+        network.start_fallback()?;
+    }
+    if options.network.no_firewall_rules {
+        return skiff_network::firewall::withdraw();
+    }
+    let (link, layer_port) = (link.clone(), options.registries.layer_port());
+    network.start_firewall(layer_port, move || link.servers().iter().flat_map(|server| server.parse()).collect())
+}
+
 /// Says that the node is Ready: at once where it has been before, otherwise when the probes allow it.
 pub fn start(options: &Options, link: &Link, network: &Network) -> Routed {
+    if let Err(error) = maintain(options, link, network) {
+        tracing::error!(
+            "cannot watch the host's network, so changes by other software will not be repaired: {error:#}"
+        );
+    }
     let routed = Routed::default();
     let is_off = options.network.no_peer_probes || options.network.overlay() == Overlay::None;
     let is_ready = is_off || link.dir().join(WAS_READY).exists() || !network.pods().is_empty();

@@ -114,16 +114,7 @@ fn write(batch: &mut Batch, chain: &str, line: &Line) {
             rule.push(Expr::Verdict(Verdict::Goto(other.to_string())));
             batch.add_rule(chain, &rule);
         }
-        Line::Mark => {
-            let mark = layout::mark_bytes();
-            let others = (!layout::MARK).to_ne_bytes();
-            let rule = [
-                Expr::Load(Load::Mark, REG_1),
-                Expr::Bits { register: REG_1, mask: others.to_vec(), flip: mark.to_vec() },
-                Expr::SetMark(REG_1),
-            ];
-            batch.add_rule(chain, &rule);
-        }
+        Line::Mark => batch.add_rule(chain, &Expr::add_to_mark(layout::MARK)),
         Line::Host(address, to) => {
             let mut rule = address.map(|address| Expr::address_is(Load::Destination, address)).unwrap_or_default();
             rule.extend(send_to(*to));

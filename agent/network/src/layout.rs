@@ -8,6 +8,7 @@
 //!                                            protocol.port on an address of the node -> @node-ports, @host-ports
 //! nat postrouting  ->  postrouting:          a pod that meets itself       source: the node
 //!                                            marked, to another node       masquerade
+//!                                            translated, into VXLAN, not from a pod  masquerade
 //!                                            from a pod, out of the cluster  masquerade
 //! filter prerouting (`departed`)                TCP under way to a pod that is gone    reset
 //! ```
@@ -44,6 +45,9 @@ pub const OWN_ADDRESSES: &str = "own-addresses";
 pub const REFUSE: &str = "refuse";
 /// Set on packets from outside that may be sent to another node, whose answer must come back here.
 pub const MARK: u32 = 0x4000;
+
+/// `IPS_DST_NAT`: the destination of the connection was translated.
+pub(crate) const STATUS_DNAT: u32 = 1 << 5;
 
 const PREROUTING: &str = "prerouting";
 const SERVICES: &str = "services";
@@ -237,6 +241,14 @@ fn postrouting(batch: &mut Batch, ranges: &Ranges, cluster: &[Cidr], node_ip: Ip
     rule.extend(Expr::within(Load::Destination, ranges.pods, false));
     rule.push(Expr::Masquerade);
     batch.add_rule(POSTROUTING, &rule);
+    // With the node's own address as the source, the reply would bypass the tunnel: a source check or rp_filter would drop it.
+    let tunnelled = [
+        Expr::name_begins(Load::OutputName, peers::DEVICE),
+        Expr::any_bit(Load::ConnectionStatus, STATUS_DNAT),
+        Expr::within(Load::Source, ranges.pods, false),
+        vec![Expr::Masquerade],
+    ];
+    batch.add_rule(POSTROUTING, &tunnelled.concat());
     let mut rule = Expr::within(Load::Source, ranges.pods, true);
     rule.extend(cluster.iter().flat_map(|range| Expr::within(Load::Destination, *range, false)));
     rule.push(Expr::Masquerade);

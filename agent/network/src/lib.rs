@@ -7,6 +7,8 @@
 //! - `relay` carries out the same program where the kernel has no nftables.
 //! - `stack` is all of that for one family of addresses: a node has one or two. [`probe`] tries the ways to other nodes.
 //! - [`encrypted`] is WireGuard between nodes; [`cni`] has plugins make pods' links.
+//! - `repair` restores what other programs change in the kernel; [`firewall`] lets cluster traffic through the host's firewall.
+//! - `fallback` moves a peer to VXLAN when the network drops pod addresses; [`pod_probe`] tests the network from inside a temporary pod.
 //! - [`lease`] hands out pod addresses; [`peers`] decides routes. Pure.
 //!
 //! How a packet goes: a pod has one /32 (or /128) address and a default route to a link-local gateway that is only a static neighbour entry; the node has a
@@ -18,18 +20,23 @@ pub mod change;
 pub mod cni;
 mod config;
 pub mod encrypted;
+mod fallback;
+pub mod firewall;
 mod host_ports;
 pub mod layout;
 pub mod lease;
 mod network;
+mod observed;
 mod parameters;
 pub mod peers;
+pub mod pod_probe;
 mod pods;
 pub mod policies;
 pub mod probe;
 pub mod program;
 mod ranges;
 mod relay;
+mod repair;
 mod routing;
 pub mod rules;
 mod stack;

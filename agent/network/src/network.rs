@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use skiff_netlink::monitor::Monitor;
 use skiff_netlink::route::{Address, Link, Route, Rt};
 use skiff_netlink::{Cidr, netns};
 
@@ -20,7 +22,7 @@ use crate::policies::state::Policies;
 use crate::probe::{self, Passage};
 use crate::routing::Routing;
 use crate::rules::ServiceState;
-use crate::stack::{Attached, Stack, Wanted};
+use crate::stack::{Attached, Origin, Stack, Wanted};
 use crate::{host_ports, parameters, ranges, relay};
 
 /// Within a cluster a connection is answered within this time, or by nobody. Sooner than a client's first repetition (1 s, RFC 6298), so that it
@@ -30,7 +32,7 @@ const HANDSHAKE_MAX: Duration = Duration::from_millis(200);
 /// The network of one node, in the network namespace in which it was started. Cheap to clone; all clones are the same network.
 #[derive(Debug, Clone)]
 pub struct Network {
-    inner: Arc<Mutex<Inner>>,
+    pub(crate) inner: Arc<Mutex<Inner>>,
 }
 
 /// A pod that is attached.
@@ -41,17 +43,21 @@ pub struct Pod {
 }
 
 #[derive(Debug)]
-struct Inner {
-    config: Config,
-    namespace: File,
-    rt: Rt,
-    loopback: u32,
+pub(crate) struct Inner {
+    pub config: Config,
+    pub namespace: File,
+    pub rt: Rt,
+    pub loopback: u32,
+    /// Subscribed before anything is written, so that no change is missed; the repair loop takes it.
+    pub monitor: Option<Monitor>,
+    /// Set by [`Network::teardown`]: background threads exit.
+    pub is_torn_down: bool,
     /// One for each of the node's addresses; never none.
-    uplinks: Vec<Uplink>,
-    stacks: Vec<Stack>,
-    wanted: Wanted,
+    pub uplinks: Vec<Uplink>,
+    pub stacks: Vec<Stack>,
+    pub wanted: Wanted,
     announced: Announced,
-    routing: Routing,
+    pub routing: Routing,
     /// Since the last [`Network::settle`] some went away, or may have.
     lost_endpoints: bool,
 }
@@ -77,7 +83,11 @@ impl Network {
     pub async fn detach(&self, uid: &str) -> Result<()> {
         let (uid, of) = (uid.to_owned(), uid.to_owned());
         let wire = move |inner: &mut Inner| {
-            Ok((inner.namespace.try_clone()?, inner.wanted.pods.get(&of).and_then(|pod| pod.device)))
+            let device = inner.wanted.pods.get_mut(&of).and_then(|pod| {
+                pod.origin = None;
+                pod.device
+            });
+            Ok((inner.namespace.try_clone()?, device))
         };
         // The kernel waits some 30 ms for each device that goes, or for many together: not under the lock.
         if let (namespace, Some(device)) = self.with(wire).await? {
@@ -90,7 +100,8 @@ impl Network {
     /// The pods that are attached, by uid.
     pub fn pods(&self) -> Vec<Pod> {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        inner.wanted.pods.iter().map(|(uid, pod)| Pod { uid: uid.clone(), ips: pod.ips.clone() }).collect()
+        let real = inner.wanted.pods.iter().filter(|(uid, _)| !uid.starts_with(pods::PROBE_UID));
+        real.map(|(uid, pod)| Pod { uid: uid.clone(), ips: pod.ips.clone() }).collect()
     }
 
     /// What does not hold on this node for want of nftables, and what to do.
@@ -100,7 +111,7 @@ impl Network {
 
     /// Tells all other nodes there are; opens and closes only the ways that differ.
     pub async fn set_nodes(&self, peers: Vec<Peer>) -> Result<()> {
-        self.with(move |inner| inner.routing.set_nodes(&mut inner.rt, &inner.config, peers)).await
+        self.with(move |inner| inner.routing.set_nodes(&mut inner.rt, &inner.config, peers.into())).await
     }
 
     /// Tells the ranges that the cluster's pods have now. They hold for services from the next [`Network::set_services`] on.
@@ -120,10 +131,7 @@ impl Network {
     /// Gives the encrypted overlay this node's key.
     pub async fn set_key(&self, pair: &Pair) -> Result<()> {
         let private = pair.private();
-        self.with(move |inner| {
-            inner.routing.encrypted.as_mut().context("the overlay is not encrypted")?.set_key(private)
-        })
-        .await
+        self.with(move |inner| inner.routing.set_key(private)).await
     }
 
     /// Whether this process encrypts, because the kernel cannot.
@@ -135,10 +143,10 @@ impl Network {
     pub(crate) async fn adopt(&self, uid: &str, ips: Vec<IpAddr>, host_ports: Vec<HostPort>) -> Result<()> {
         let (uid, some_ports) = (uid.to_owned(), !host_ports.is_empty());
         self.with(move |inner| {
-            inner
-                .wanted
-                .pods
-                .insert(uid.clone(), Attached { ips: ips.clone(), device: None, is_open: true, host_ports });
+            inner.wanted.pods.insert(
+                uid.clone(),
+                Attached { ips: ips.clone(), device: None, is_open: true, host_ports, origin: None },
+            );
             inner.stacks.iter_mut().try_for_each(|stack| stack.follow_pod(&uid, &ips, &inner.wanted))?;
             // Rules that an earlier process left stay until the services are known.
             if some_ports && inner.stacks.iter().all(Stack::is_programmed) {
@@ -217,7 +225,17 @@ impl Network {
         self.with(Inner::teardown).await
     }
 
-    async fn with<T: Send + 'static>(&self, work: impl FnOnce(&mut Inner) -> Result<T> + Send + 'static) -> Result<T> {
+    /// Starts a thread in the node's network namespace.
+    pub(crate) fn spawn(&self, name: &str, work: impl FnOnce(Weak<Mutex<Inner>>) + Send + 'static) -> Result<()> {
+        let namespace = self.inner.lock().unwrap_or_else(PoisonError::into_inner).namespace.try_clone()?;
+        let (thread, inner) = (std::thread::Builder::new().name(name.into()), Arc::downgrade(&self.inner));
+        netns::inside_file(&namespace, || thread.spawn(move || work(inner)))?.map(drop).context("start a thread")
+    }
+
+    pub(crate) async fn with<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Inner) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
         let inner = self.inner.clone();
         let task = tokio::task::spawn_blocking(move || work(&mut inner.lock().unwrap_or_else(PoisonError::into_inner)));
         task.await.context("the network task ended early")?
@@ -241,6 +259,8 @@ impl Inner {
             namespace: netns::current()?,
             rt,
             loopback,
+            monitor: Some(Monitor::nftables()?.with_routes(PROTOCOL)?),
+            is_torn_down: false,
             uplinks: config.node_ips.iter().map(|ip| uplink(*ip, &addresses, &links)).collect::<Result<_>>()?,
             stacks: config.ranges.iter().map(|ranges| Stack::open(*ranges, &config)).collect::<Result<_>>()?,
             wanted: Wanted::default(),
@@ -258,8 +278,7 @@ impl Inner {
         inner.routing = Routing::start(&mut inner.rt, &inner.config, &inner.uplinks)?;
         for stack in &mut inner.stacks {
             parameters::forward(stack.family, &links)?;
-            let uplink = inner.uplinks.iter().find(|uplink| stack.family.has(uplink.subnet.base()));
-            stack.begin(&mut inner.rt, loopback, uplink.unwrap_or(&inner.uplinks[0]).device, &inner.wanted)?;
+            stack.begin(&mut inner.rt, loopback, uplink_device(&inner.uplinks, stack), &inner.wanted)?;
         }
         Ok(inner)
     }
@@ -271,7 +290,9 @@ impl Inner {
             if ips.iter().all(|ip| self.stacks.iter_mut().any(|stack| stack.pool.adopt(*ip))) {
                 let host_ports = remembered.get(&uid).cloned().unwrap_or_default();
                 let is_open = ips.iter().all(|ip| pods::is_open(routes, link.index, *ip));
-                self.wanted.pods.insert(uid, Attached { ips, device: Some(link.index), is_open, host_ports });
+                self.wanted
+                    .pods
+                    .insert(uid, Attached { ips, device: Some(link.index), is_open, host_ports, origin: None });
             } else {
                 tracing::warn!(
                     uid,
@@ -284,9 +305,12 @@ impl Inner {
 
     fn attach(&mut self, uid: &str, path: &Path, wishes: Wishes) -> Result<Vec<IpAddr>> {
         let namespace = netns::open(path)?;
+        let origin =
+            Some(Origin { netns: path.to_owned(), inode: namespace.metadata()?.ino(), wishes: wishes.clone() });
         if let Some(pod) = self.wanted.pods.get_mut(uid) {
             let ips = pod.ips.clone();
             if pods::is_connected(&namespace, &ips)? {
+                pod.origin = origin;
                 if pod.host_ports != wishes.host_ports {
                     pod.host_ports = wishes.host_ports;
                     self.follow_host_ports()?;
@@ -308,7 +332,8 @@ impl Inner {
         let connected = pods::connect(&mut self.rt, &wire);
         let device = connected.inspect_err(|_| self.free(&ips)).with_context(|| format!("attach pod {uid}"))?;
         let some_ports = !wishes.host_ports.is_empty();
-        let pod = Attached { ips: ips.clone(), device: Some(device), is_open: false, host_ports: wishes.host_ports };
+        let pod =
+            Attached { ips: ips.clone(), device: Some(device), is_open: false, host_ports: wishes.host_ports, origin };
         self.wanted.pods.insert(uid.to_owned(), pod);
         if let Err(error) =
             self.enforce_policies().and_then(|()| if some_ports { self.follow_host_ports() } else { Ok(()) })
@@ -412,6 +437,7 @@ impl Inner {
     }
 
     fn teardown(&mut self) -> Result<()> {
+        self.is_torn_down = true;
         for device in std::mem::take(&mut self.wanted).pods.into_values().filter_map(|pod| pod.device) {
             self.rt.delete_link(device)?;
         }
@@ -424,8 +450,20 @@ impl Inner {
     }
 }
 
+/// The uplink of a stack's family, or else the first.
+pub(crate) fn uplink_device(uplinks: &[Uplink], stack: &Stack) -> u32 {
+    uplinks.iter().find(|uplink| stack.family.has(uplink.subnet.base())).unwrap_or(&uplinks[0]).device
+}
+
+/// Runs `work` on a network that still exists, for a background thread that must not keep it alive.
+pub(crate) fn if_alive<T>(inner: &Weak<Mutex<Inner>>, work: impl FnOnce(&mut Inner) -> T) -> Option<T> {
+    let inner = inner.upgrade()?;
+    let mut inner = inner.lock().unwrap_or_else(PoisonError::into_inner);
+    (!inner.is_torn_down).then(|| work(&mut inner))
+}
+
 /// Where one of the node's addresses is.
-fn uplink(ip: IpAddr, addresses: &[Address], links: &[Link]) -> Result<Uplink> {
+pub(crate) fn uplink(ip: IpAddr, addresses: &[Address], links: &[Link]) -> Result<Uplink> {
     let held = addresses.iter().find(|address| address.ip == ip).with_context(|| {
         format!(
             "no network device here has the node's address {ip}: give the address by which other nodes reach this one"

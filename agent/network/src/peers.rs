@@ -24,7 +24,7 @@ pub fn overhead_bytes(config: &Config) -> u32 {
 }
 
 /// Where one of this node's addresses is.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Uplink {
     pub device: u32,
     pub subnet: Cidr,
@@ -66,8 +66,14 @@ fn way(overlay: Overlay, uplinks: &[Uplink], peer: &Peer, to: Cidr) -> Option<Wa
     {
         return Some(Way::Direct { node_ip, device: uplink.device });
     }
+    overlay_way(overlay, uplinks, peer)
+}
+
+/// The path to a peer through the overlay, if there can be one.
+pub(crate) fn overlay_way(overlay: Overlay, uplinks: &[Uplink], peer: &Peer) -> Option<Way> {
     // Each node's overlay listens in its first family only.
-    let node_ip = address(uplinks.first()?).filter(|ip| peer.node_ips.first() == Some(ip))?;
+    let node_ip =
+        *peer.node_ips.first().filter(|ip| uplinks.first().is_some_and(|own| own.subnet.is_of_family(**ip)))?;
     match overlay {
         Overlay::None => None,
         Overlay::Wireguard => Some(Way::Encrypted { node_ip }),
@@ -95,7 +101,7 @@ pub fn tunnel_mac(pod_cidr: Cidr) -> Mac {
 pub fn tunnel_device(rt: &mut Rt, config: &Config, mtu: u32) -> Result<u32> {
     if let ([local, ..], [first, ..]) = (&config.node_ips[..], &config.ranges[..]) {
         let (found, mac) = (rt.link(DEVICE)?, tunnel_mac(first.pods));
-        if found.as_ref().is_none_or(|link| link.mac != Some(mac)) {
+        if found.as_ref().is_none_or(|link| link.mac != Some(mac) || link.tunnel_source != Some(*local)) {
             found.map_or(Ok(()), |link| rt.delete_link(link.index))?;
             rt.add_vxlan(DEVICE, NETWORK_ID, UDP_PORT, *local, mac, mtu)?;
         }
@@ -115,12 +121,12 @@ pub(crate) fn bring_up(rt: &mut Rt, config: &Config, device: &str, mtu: u32) -> 
 }
 
 /// What the other end of the overlay is called: only a neighbour entry knows it. IPv6 takes nothing but a link-local address on trust.
-fn gateway(to: Cidr) -> IpAddr {
+pub(crate) fn gateway(to: Cidr) -> IpAddr {
     let link_local: u128 = 0xfe80 << 112 | tunnel_mac(to).into_iter().fold(0, |all, byte| all << 8 | u128::from(byte));
     if to.base().is_ipv4() { to.base() } else { IpAddr::V6(link_local.into()) }
 }
 
-fn route(tunnel: u32, to: Cidr, way: Way) -> Route {
+pub(crate) fn route(tunnel: u32, to: Cidr, way: Way) -> Route {
     match way {
         Way::Direct { node_ip, device } => Route { via: Some(node_ip), ..Route::direct(to, device, PROTOCOL) },
         Way::Encrypted { .. } => Route::direct(to, tunnel, PROTOCOL),

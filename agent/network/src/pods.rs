@@ -17,6 +17,8 @@ pub const NODE_MAC: Mac = [0x0e, 0x5c, 0x1f, 0xf0, 0x00, 0x01];
 pub const DEVICES: &str = "sk";
 pub const INSIDE: &str = "eth0";
 const LABEL: &str = "skiff-pod";
+/// The uid prefix of the temporary pods of `skiff doctor`, which no NetworkPolicy selects.
+pub const PROBE_UID: &str = "skiff-doctor-";
 
 /// The name of the node's end: within the 15 bytes a device name may have.
 pub fn device_name(uid: &str) -> String {
@@ -98,7 +100,8 @@ pub fn connect(rt: &mut Rt, wire: &Wire<'_>) -> Result<u32> {
     Ok(index)
 }
 
-fn mac(ips: &[IpAddr]) -> Mac {
+/// The MAC address of the pod's end.
+pub fn mac(ips: &[IpAddr]) -> Mac {
     let [a, b, c, d] = ips.first().copied().map(folded).unwrap_or_default();
     [0x0e, 0x5d, a, b, c, d]
 }
@@ -116,7 +119,7 @@ pub fn hear_no_router(device: &str) -> Result<()> {
 }
 
 /// The way to a pod at the end of its wire.
-fn way(index: u32, ip: IpAddr) -> Route {
+pub fn way(index: u32, ip: IpAddr) -> Route {
     Route::direct(Cidr::host(ip), index, PROTOCOL)
 }
 
@@ -167,7 +170,15 @@ mod tests {
 
     #[test]
     fn a_label_says_whose_the_device_is() {
-        let link = |alias: &str| Link { index: 1, name: "x".into(), alias: alias.into(), mac: None, mtu: 0, up: true };
+        let link = |alias: &str| Link {
+            index: 1,
+            name: "x".into(),
+            alias: alias.into(),
+            mac: None,
+            mtu: 0,
+            up: true,
+            tunnel_source: None,
+        };
         let ips = vec![IpAddr::from([10, 42, 0, 9]), "fd42::9".parse().unwrap()];
         assert_eq!(labelled(&link(&label("u-1", &ips))), Some(("u-1".to_owned(), ips)));
         for other in ["", "skiff-pod", "skiff-pod u", "skiff-pod u x", "other u 10.42.0.9"] {

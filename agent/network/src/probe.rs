@@ -111,12 +111,20 @@ fn widest(mut passes: u32, mut most: u32, largest: impl Fn(&[u32]) -> Option<u32
     passes
 }
 
+fn passes(once: &dyn Fn() -> io::Result<()>) -> bool {
+    (0..TRIES).any(|_| once().map_or_else(|error| error.kind() == ErrorKind::ConnectionRefused, |()| true))
+}
+
+/// Whether an address responds to ICMP or, failing that, to TCP.
+pub(crate) fn responds(from: IpAddr, to: IpAddr) -> bool {
+    let refuses = || dial(SockType::Stream, None, from, (to, CLOSED_PORT).into());
+    (0..2).any(|_| echo(from, to, SMALL_BYTES).is_ok())
+        || refuses().map_or_else(|error| error.kind() == ErrorKind::ConnectionRefused, |_| true)
+}
+
 fn ask(trial: &Trial, way: Way) -> Answered {
     let node_ip = way.node_ip();
     let (from, to) = (inner_address(trial.from), inner_address(trial.to));
-    let passes = |once: &dyn Fn() -> io::Result<()>| {
-        (0..TRIES).any(|_| once().map_or_else(|error| error.kind() == ErrorKind::ConnectionRefused, |()| true))
-    };
     let small = passes(&|| echo(from, to, SMALL_BYTES));
     let tcp = passes(&|| dial(SockType::Stream, None, from, (to, CLOSED_PORT).into()).map(drop));
     Answered {
@@ -164,7 +172,7 @@ fn datagram(from: IpAddr, to: IpAddr) -> io::Result<()> {
 }
 
 /// One packet of so many bytes, there and back.
-fn echo(from: IpAddr, to: IpAddr, bytes: u32) -> io::Result<()> {
+pub(crate) fn echo(from: IpAddr, to: IpAddr, bytes: u32) -> io::Result<()> {
     echoes(from, to, &[bytes.clamp(SMALL_BYTES, u16::MAX.into())], ANSWER_WITHIN, false).map(drop)
 }
 

@@ -35,11 +35,11 @@ fn check_apart(pods: Cidr, services: Cidr) -> Result<()> {
     Ok(())
 }
 
-/// Routes of ours, of one host only, and the default route take nothing away.
+/// Our own routes and host routes do not conflict. Neither does a wider route (a default route, a VPN): our more specific ones take precedence.
 fn check_host(pods: Cidr, services: Cidr, routes: &[Route]) -> Result<()> {
     let foreign = || routes.iter().filter(|r| r.protocol != PROTOCOL && r.to.prefix() > 0 && r.to.size() > 1);
     for (range, whose) in [(pods, "pods"), (services, "services")] {
-        if let Some(route) = foreign().find(|route| route.to.overlaps(&range)) {
+        if let Some(route) = foreign().find(|route| route.to.overlaps(&range) && route.to.prefix() >= range.prefix()) {
             bail!(
                 "the range {range} for {whose} overlaps {}, which this host has a route to: choose another range",
                 route.to
@@ -91,7 +91,9 @@ mod tests {
         check("0.0.0.0/0", kernel, true);
         check("192.168.1.0/24", kernel, true);
         check("10.42.7.0/24", kernel, false);
-        check("10.0.0.0/8", kernel, false);
+        check("10.0.0.0/8", kernel, true);
+        check("0.0.0.0/1", kernel, true);
+        check("10.42.0.0/15", kernel, true);
         check("10.43.0.0/16", kernel, false);
         check("10.42.7.0/24", PROTOCOL, true);
         check("10.42.0.5/32", kernel, true);

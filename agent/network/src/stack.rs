@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 use anyhow::Result;
 use skiff_netlink::conntrack::{self, Among};
-use skiff_netlink::nft::{Batch, Data, Family, Nft};
+use skiff_netlink::nft::{Batch, Data, Family, Nft, Table};
 use skiff_netlink::route::{Address, Route, Rt};
 use skiff_netlink::socket::Socket;
 use skiff_netlink::{Cidr, octets};
 
 use crate::change::change;
-use crate::config::{Config, HostPort, Ranges, inner_address};
+use crate::config::{Config, HostPort, Ranges, Wishes, inner_address};
 use crate::layout::{self, OWN_ADDRESSES, OWN_PODS, OWN_SOURCES, TABLE};
 use crate::lease::Pool;
+use crate::observed::{Observed, Repairs};
 use crate::pods::{self, PROTOCOL};
 use crate::policies::Enforced;
 use crate::program::Program;
@@ -36,6 +38,17 @@ pub struct Attached {
     /// Its rules are in force: what it sends is taken for its own, and what is for it is led there.
     pub is_open: bool,
     pub host_ports: Vec<HostPort>,
+    /// None until the pod is attached by this process, and once it is being detached.
+    pub origin: Option<Origin>,
+}
+
+/// The arguments with which a pod's veth pair was created, to create it again if it is deleted.
+#[derive(Debug, Clone)]
+pub struct Origin {
+    pub netns: PathBuf,
+    /// Of the namespace. The path may contain a process id that is reused.
+    pub inode: u64,
+    pub wishes: Wishes,
 }
 
 /// See the module.
@@ -55,6 +68,8 @@ pub struct Stack {
     engine: Engine,
     /// What the kernel holds; none when that is not known: an earlier process wrote it, or a change failed.
     programmed: Option<Program>,
+    /// A snapshot of the table that an earlier process left, until this one replaces it.
+    inherited: Option<Batch>,
 }
 
 /// Who carries out the program.
@@ -85,6 +100,7 @@ impl Stack {
             dns_ip,
             engine,
             programmed: None,
+            inherited: None,
         })
     }
 
@@ -95,18 +111,57 @@ impl Stack {
     /// Gives the node its own addresses and routes, and a table unless an earlier process left one.
     pub fn begin(&mut self, rt: &mut Rt, loopback: u32, uplink: u32, wanted: &Wanted) -> Result<()> {
         self.addresses(loopback).try_for_each(|address| rt.add_address(address))?;
-        // Pods here that are not there are refused at once rather than sent to the default gateway.
-        let nowhere = |to| Route { device: None, kind: libc::RTN_UNREACHABLE, ..Route::direct(to, 0, PROTOCOL) };
-        let absent = nowhere(self.ranges.pods);
-        // It would hide the route to a plugin's bridge.
-        if self.plugins { rt.delete_route(&absent) } else { rt.add_route(&absent) }?;
-        let Engine::Kernel { nft, .. } = &mut self.engine else {
-            return Ok(rt.add_route(&nowhere(self.ranges.services))?);
-        };
+        if self.plugins {
+            rt.delete_route(&unreachable(self.ranges.pods))?;
+        }
+        self.routes(loopback, uplink).try_for_each(|route| rt.add_route(&route))?;
+        let Engine::Kernel { nft, .. } = &mut self.engine else { return Ok(()) };
+        self.inherited = nft.snapshot(&Table::new(self.family, TABLE))?;
+        if self.inherited.is_some() { Ok(()) } else { self.rebuild(wanted) }
+    }
+
+    /// The routes to this node's pod range and to the Service range.
+    fn routes(&self, loopback: u32, uplink: u32) -> impl Iterator<Item = Route> {
+        // Unassigned pod addresses are rejected at once rather than sent to the default gateway. That would hide the route to a plugin's bridge.
+        let absent = (!self.plugins).then(|| unreachable(self.ranges.pods));
         // The node's own packets need a route before rules see them; none takes it. For IPv6, one to the loopback means "unreachable".
         let device = if self.family == Family::Ipv4 { loopback } else { uplink };
-        rt.add_route(&Route { source: Some(self.node_ip), ..Route::direct(self.ranges.services, device, PROTOCOL) })?;
-        if nft.has_table(self.family, TABLE)? { Ok(()) } else { self.rebuild(wanted) }
+        let services = Route { source: Some(self.node_ip), ..Route::direct(self.ranges.services, device, PROTOCOL) };
+        absent.into_iter().chain([if self.relays() { unreachable(self.ranges.services) } else { services }])
+    }
+
+    /// Restores the addresses and routes that [`Stack::begin`] added.
+    pub fn repair(&self, rt: &mut Rt, (loopback, uplink): (u32, u32), observed: &Observed, repairs: &mut Repairs) {
+        for address in self.addresses(loopback).filter(|address| !observed.has_address(address.index, address.ip)) {
+            repairs.note(format!("address {}", address.ip), rt.add_address(address));
+        }
+        for route in self.routes(loopback, uplink).filter(|route| !observed.has_route(route)) {
+            if route.device.is_none_or(|device| observed.is_up(device)) {
+                repairs.note(format!("route to {}", route.to), rt.add_route(&route));
+            }
+        }
+    }
+
+    /// Replaces the table `skiff`, which another program has changed.
+    pub fn restore(&mut self, wanted: &Wanted) -> Result<()> {
+        if let (Some(snapshot), Engine::Kernel { nft, .. }) = (&self.inherited, &mut self.engine) {
+            nft.commit("restore the nftables table skiff", snapshot.clone())?;
+            return wanted
+                .pods
+                .iter()
+                .filter(|(_, pod)| pod.is_open)
+                .try_for_each(|(uid, pod)| self.follow_pod(uid, &pod.ips, wanted));
+        }
+        self.rebuild(wanted)?;
+        // Stale flows time out by themselves, so a failure here is no reason to rebuild again.
+        let _ = (self.forget_flows(Among::Udp), self.forget_flows(Among::Unanswered));
+        Ok(())
+    }
+
+    /// The same for the table of policies.
+    pub fn restore_policies(&mut self, wanted: &Wanted) -> Result<()> {
+        let pods = self.pods(wanted).filter(|(.., pod)| pod.device.is_some()).map(|(uid, ip, _)| (uid, ip));
+        self.policies.restore(pods)
     }
 
     /// Whether the table is what this process made of it.
@@ -210,7 +265,9 @@ impl Stack {
             let at = Endpoint { ip: flow.reply.source, port: flow.reply.source_port };
             let sent_there =
                 flow.original.destination != at.ip && self.cluster.iter().any(|range| range.contains(at.ip));
-            sent_there && !programmed.leads_to(flow.original.protocol, at)
+            // Began while the table was missing.
+            let untranslated = self.ranges.services.contains(at.ip) && Some(at.ip) != self.dns_ip;
+            untranslated || sent_there && !programmed.leads_to(flow.original.protocol, at)
         };
         Ok(conntrack::find(conntrack, self.family, among, stale)?)
     }
@@ -226,7 +283,7 @@ impl Stack {
         if let Engine::Kernel { nft, .. } = &mut self.engine
             && let Err(error) = nft.commit(what, batch)
         {
-            tracing::warn!(%error, "the table skiff is not as it was left; it is made again");
+            tracing::warn!("rebuilding the nftables table {TABLE} after a rejected change: {error}");
             self.rebuild(wanted)?;
         }
         Ok(())
@@ -254,9 +311,13 @@ impl Stack {
                 nft.commit("make the nftables table skiff", batch)?;
             }
         }
-        self.programmed = Some(program);
+        (self.programmed, self.inherited) = (Some(program), None);
         Ok(())
     }
+}
+
+fn unreachable(to: Cidr) -> Route {
+    Route { device: None, kind: libc::RTN_UNREACHABLE, ..Route::direct(to, 0, PROTOCOL) }
 }
 
 /// The sets that know a pod, and by which key.

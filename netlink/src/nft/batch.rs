@@ -7,18 +7,19 @@ use crate::socket::Socket;
 use crate::wire::{self, Message};
 use crate::{Error, Result};
 
-const SUBSYSTEM: u16 = (libc::NFNL_SUBSYS_NFTABLES as u16) << 8;
-const NEWTABLE: u16 = 0;
+pub(super) const SUBSYSTEM: u16 = (libc::NFNL_SUBSYS_NFTABLES as u16) << 8;
+pub(super) const NEWTABLE: u16 = 0;
 const GETTABLE: u16 = 1;
 const DELTABLE: u16 = 2;
-const NEWCHAIN: u16 = 3;
+pub(super) const NEWCHAIN: u16 = 3;
 const DELCHAIN: u16 = 5;
-const NEWRULE: u16 = 6;
+pub(super) const NEWRULE: u16 = 6;
 const DELRULE: u16 = 8;
-const NEWSET: u16 = 9;
+pub(super) const NEWSET: u16 = 9;
 const DELSET: u16 = 11;
-const NEWSETELEM: u16 = 12;
-const DELSETELEM: u16 = 14;
+pub(crate) const NEWSETELEM: u16 = 12;
+pub(crate) const DELSETELEM: u16 = 14;
+pub(crate) const NEWGEN: u16 = 15;
 const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;
 
@@ -161,13 +162,36 @@ impl Batch {
 
     /// Appends a rule.
     pub fn add_rule(&mut self, chain: &str, expressions: &[Expr]) {
+        self.rule(chain, expressions, libc::NLM_F_APPEND, |_| {});
+    }
+
+    /// Inserts a rule with a comment before the rule with this handle, or at the end.
+    pub fn insert_rule(&mut self, chain: &str, before: Option<u64>, expressions: &[Expr], comment: &str) {
+        self.rule(chain, expressions, if before.is_some() { 0 } else { libc::NLM_F_APPEND }, |message| {
+            if let Some(handle) = before {
+                message.attr(6, &handle.to_be_bytes());
+            }
+            // User data as libnftnl writes it: type 0 (comment), length, text.
+            message.attr(7, &[&[0, comment.len() as u8 + 1], comment.as_bytes(), &[0]].concat());
+        });
+    }
+
+    pub fn delete_rule(&mut self, chain: &str, handle: u64) {
+        let table = self.table.clone();
+        self.push(DELRULE, 0, |message| {
+            message.text(1, &table).text(2, chain).attr(3, &handle.to_be_bytes());
+        });
+    }
+
+    fn rule(&mut self, chain: &str, expressions: &[Expr], flags: i32, more: impl FnOnce(&mut Message)) {
         let (table, family) = (self.table.clone(), self.family);
-        self.push(NEWRULE, libc::NLM_F_CREATE | libc::NLM_F_APPEND, |message| {
+        self.push(NEWRULE, libc::NLM_F_CREATE | flags, |message| {
             message.text(1, &table).text(2, chain).nest(4, |list| {
                 for expression in expressions {
                     list.nest(LIST_ELEM, |element| expression.write(element, family));
                 }
             });
+            more(message);
         });
     }
 
@@ -283,7 +307,7 @@ impl Batch {
         }
     }
 
-    fn push(&mut self, kind: u16, flags: i32, fill: impl FnOnce(&mut Message)) {
+    pub(super) fn push(&mut self, kind: u16, flags: i32, fill: impl FnOnce(&mut Message)) {
         let mut message = Message::new(SUBSYSTEM | kind, flags);
         message.raw(&[self.family as u8, 0, 0, 0]);
         fill(&mut message);
@@ -306,12 +330,12 @@ fn after(number: &[u8]) -> Option<Vec<u8>> {
 /// nftables of the namespace it was opened in.
 #[derive(Debug)]
 pub struct Nft {
-    socket: Socket,
+    pub(super) socket: Socket,
 }
 
 impl Nft {
     pub fn open() -> Result<Nft> {
-        Ok(Nft { socket: Socket::netfilter()? })
+        Ok(Nft { socket: Socket::netfilter_tagged()? })
     }
 
     /// None on a kernel that has no netfilter by netlink, or no nftables in that.

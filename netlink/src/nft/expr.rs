@@ -31,6 +31,8 @@ pub enum Load {
     Mark,
     /// The state of its connection as a bit set in this machine's byte order.
     ConnectionState,
+    /// The status bits of its connection (`enum ip_conntrack_status`), likewise.
+    ConnectionStatus,
     /// Whether its destination is an address of this node: `RTN_LOCAL` in this machine's byte order.
     DestinationKind,
     /// The name of the device it came by, 16 bytes.
@@ -55,6 +57,8 @@ pub enum Expr {
     /// A constant into a register.
     Put(u32, Vec<u8>),
     SetMark(u32),
+    /// Ends the rule unless the packet mark has these bits. It is the xtables match, which every version of iptables-nft can list.
+    XtMark(u32),
     /// Ends the rule unless the set has the key in the register.
     InSet(String, u32),
     /// Ends the rule if the set has it.
@@ -116,6 +120,22 @@ impl Expr {
         Expr::Bits { register, mask: mask.to_vec(), flip: vec![0; mask.len()] }
     }
 
+    /// The rule goes on only when a 32-bit field in host byte order has one of these bits.
+    pub fn any_bit(field: Load, bits: u32) -> Vec<Expr> {
+        vec![Expr::Load(field, REG_1), Expr::only(REG_1, &bits.to_ne_bytes()), Expr::NotEqual(REG_1, vec![0; 4])]
+    }
+
+    /// The rule goes on only when the name of a device begins with this text.
+    pub fn name_begins(device: Load, prefix: &str) -> Vec<Expr> {
+        vec![Expr::Load(device, REG_1), Expr::Equal(REG_1, prefix.into())]
+    }
+
+    /// Sets bits of the packet mark and keeps the others.
+    pub fn add_to_mark(bits: u32) -> Vec<Expr> {
+        let (mask, flip) = ((!bits).to_ne_bytes().to_vec(), bits.to_ne_bytes().to_vec());
+        vec![Expr::Load(Load::Mark, REG_1), Expr::Bits { register: REG_1, mask, flip }, Expr::SetMark(REG_1)]
+    }
+
     /// The rule goes on only when an address field is inside (or outside) a range.
     pub fn within(field: Load, range: Cidr, inside: bool) -> Vec<Expr> {
         let base = octets(range.base());
@@ -150,6 +170,7 @@ impl Expr {
             Expr::SetMark(register) => named("meta", &|data| {
                 data.number_be(2, META_MARK).number_be(3, *register);
             }),
+            Expr::XtMark(bits) => xt_mark(&mut named, *bits),
             Expr::InSet(set, from) => lookup(&mut named, set, *from, &|_| {}),
             Expr::NotInSet(set, from) => lookup(&mut named, set, *from, &|data| {
                 data.number_be(5, LOOKUP_INVERTED);
@@ -218,6 +239,13 @@ fn lookup(named: &mut Writer<'_>, set: &str, from: u32, more: &dyn Fn(&mut Messa
     });
 }
 
+fn xt_mark(named: &mut Writer<'_>, bits: u32) {
+    named("match", &|data| {
+        // struct xt_mark_mtinfo1: mark, mask, invert, padding.
+        data.text(1, "mark").number_be(2, 1).attr(3, [bits, bits, 0, 0].map(u32::to_ne_bytes).as_flattened());
+    });
+}
+
 fn reject(named: &mut Writer<'_>, how: u32, code: u8) {
     named("reject", &|data| {
         data.number_be(1, how).attr(2, &[code]);
@@ -252,8 +280,8 @@ fn write_load(load: Load, register: u32, family: Family, named: &mut Writer<'_>)
             };
             data.number_be(1, register).number_be(2, key);
         }),
-        Load::ConnectionState => named("ct", &|data| {
-            data.number_be(1, register).number_be(2, 0);
+        Load::ConnectionState | Load::ConnectionStatus => named("ct", &|data| {
+            data.number_be(1, register).number_be(2, if load == Load::ConnectionState { 0 } else { 2 });
         }),
         Load::DestinationKind => named("fib", &|data| {
             data.number_be(1, register).number_be(2, 3).number_be(3, 2);

@@ -3,8 +3,10 @@
 use std::net::IpAddr;
 
 /// The protocol family of a table.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Family {
+    /// Both IPv4 and IPv6. Only for rules that read no address.
+    Inet = 1,
     Ipv4 = 2,
     /// Packets at a device, whatever they carry.
     Netdev = 5,
@@ -14,6 +16,20 @@ pub enum Family {
 impl Family {
     pub fn of(address: IpAddr) -> Family {
         if address.is_ipv4() { Family::Ipv4 } else { Family::Ipv6 }
+    }
+
+    pub(super) fn from_number(number: u8) -> Option<Family> {
+        [Family::Inet, Family::Ipv4, Family::Netdev, Family::Ipv6].into_iter().find(|family| *family as u8 == number)
+    }
+
+    /// Its name in nft's syntax.
+    pub(super) fn keyword(self) -> &'static str {
+        match self {
+            Family::Inet => "inet",
+            Family::Ipv4 => "ip",
+            Family::Netdev => "netdev",
+            Family::Ipv6 => "ip6",
+        }
     }
 
     pub fn has(self, address: IpAddr) -> bool {

@@ -7,8 +7,11 @@ mod batch;
 mod data;
 mod expr;
 mod family;
+mod inspect;
 
 pub use batch::{Batch, Chain, Hook, Kind, Map, Nft};
+pub(crate) use batch::{DELSETELEM, NEWGEN, NEWSETELEM};
 pub use data::{Data, Verdict};
 pub use expr::{Expr, Load, REG, REG_1, REG_BEHIND_NAME};
 pub use family::Family;
+pub use inspect::{FilterChain, Rule, Table, Unconditional};

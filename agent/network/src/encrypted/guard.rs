@@ -1,17 +1,17 @@
 //! The table `skiff-encrypted`: no packet with a pod's address comes or goes by a device of the machine. It stays when the agent ends, and depends on no route and no peer.
 
 use anyhow::Result;
-use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1, Verdict};
+use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, Verdict};
 
 use super::DEVICE;
 use crate::config::Config;
 use crate::pods;
 
-const TABLE: &str = "skiff-encrypted";
+pub const TABLE: &str = "skiff-encrypted";
 
 /// Makes it anew in the calling thread's namespace, in one transaction for each family.
 pub fn guard(config: &Config) -> Result<()> {
-    let named = |device, name: &str| vec![Expr::Load(device, REG_1), Expr::Equal(REG_1, name.into())];
+    let named = |device, name: &str| Expr::name_begins(device, name);
     let verdict = |verdict| vec![Expr::Verdict(verdict)];
     let mut nft = Nft::open()?;
     for ranges in &config.ranges {
@@ -60,7 +60,6 @@ pub fn keep(config: &Config) -> Result<()> {
     let mut nft = Nft::open()?;
     for ranges in &config.ranges {
         if !nft.has_table(Family::of(ranges.pods.base()), TABLE)? {
-            tracing::warn!("somebody removed the nftables table {TABLE}; it is made again");
             return guard(config);
         }
     }

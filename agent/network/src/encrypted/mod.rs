@@ -16,7 +16,7 @@ use skiff_netlink::wireguard::{Key, Remote, Wireguard};
 
 use crate::config::{Config, Peer};
 use crate::peers::Way;
-pub(crate) use guard::{guard, keep as keep_guard};
+pub(crate) use guard::{TABLE as GUARD_TABLE, guard, keep as keep_guard};
 use userspace::{Order, Userspace};
 
 pub const DEVICE: &str = "skiff.wg";

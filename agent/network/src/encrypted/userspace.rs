@@ -97,12 +97,8 @@ fn carry(
         for _ in 0..BATCH {
             match tun.read(&mut packet) {
                 Ok(length) => sessions.seal(socket, &packet[..length], &mut room),
-                Err(error) if error.raw_os_error() == Some(libc::EBADFD) => {
-                    tracing::error!(
-                        "somebody removed {DEVICE}, so no other node's pods are reached: start the agent again"
-                    );
-                    return;
-                }
+                // The device was deleted. The repair loop starts another thread with a new one.
+                Err(error) if error.raw_os_error() == Some(libc::EBADFD) => return,
                 Err(_) => break,
             };
         }

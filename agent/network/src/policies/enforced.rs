@@ -5,8 +5,9 @@
 use std::net::IpAddr;
 
 use anyhow::Result;
-use skiff_netlink::nft::{Batch, Family, Nft};
+use skiff_netlink::nft::{Batch, Family, Nft, Table};
 
+use crate::pods::PROBE_UID;
 use crate::policies::program::{Program, change};
 use crate::policies::state::Policies;
 use crate::policies::table::TABLE;
@@ -21,23 +22,25 @@ pub struct Enforced {
     policies: Option<Policies>,
     /// None: an earlier process wrote it, or a change failed.
     in_kernel: Option<Program>,
+    /// A snapshot of the table that an earlier process left, until the policies are known.
+    inherited: Option<Batch>,
 }
 
 impl Enforced {
     pub fn open(family: Family) -> Result<Enforced> {
         let mut nft = Nft::open_if_there()?;
-        let is_there = nft.as_mut().map_or(Ok(false), |nft| nft.has_table(family, TABLE))?;
-        Ok(Enforced { family, nft, policies: None, in_kernel: (!is_there).then(Program::default) })
+        let inherited = nft.as_mut().map_or(Ok(None), |nft| nft.snapshot(&Table::new(family, TABLE)))?;
+        Ok(Enforced { family, nft, policies: None, in_kernel: inherited.is_none().then(Program::default), inherited })
     }
 
     /// This is to hold from the next [`Enforced::reach`] on.
     pub fn set(&mut self, policies: Policies) {
-        self.policies = Some(policies);
+        (self.policies, self.inherited) = (Some(policies), None);
     }
 
     /// Whether it is known what isolates a pod.
     pub fn knows(&self, uid: &str) -> bool {
-        self.policies.as_ref().is_some_and(|policies| policies.pod(uid).is_some())
+        uid.starts_with(PROBE_UID) || self.policies.as_ref().is_some_and(|policies| policies.pod(uid).is_some())
     }
 
     /// Whether a pod is isolated, and this kernel cannot hold it to that.
@@ -52,7 +55,7 @@ impl Enforced {
     /// The kernel refuses: then everything is as it was.
     pub fn reach<'a>(&mut self, pods: impl IntoIterator<Item = (&'a str, IpAddr)>) -> Result<()> {
         let (Some(policies), Some(nft)) = (&self.policies, &mut self.nft) else { return Ok(()) };
-        let wanted = Program::new(policies, pods);
+        let wanted = Program::new(policies, pods.into_iter().filter(|(uid, _)| !uid.starts_with(PROBE_UID)));
         if let Some(now) = self.in_kernel.take() {
             let mut batch = Batch::new(self.family, TABLE);
             change(&mut batch, &now, &wanted);
@@ -61,7 +64,7 @@ impl Enforced {
                     self.in_kernel = Some(wanted);
                     return Ok(());
                 }
-                Err(error) => tracing::warn!(%error, "the table {TABLE} is not as it was left; it is made again"),
+                Err(error) => tracing::warn!("rebuilding the nftables table {TABLE} after a rejected change: {error}"),
             }
         }
         // In one transaction: the old rules hold until the new ones do.
@@ -74,9 +77,18 @@ impl Enforced {
         Ok(())
     }
 
+    /// Replaces the table, which another program has changed.
+    pub fn restore<'a>(&mut self, pods: impl IntoIterator<Item = (&'a str, IpAddr)>) -> Result<()> {
+        self.in_kernel = None;
+        match (&self.inherited, &mut self.nft) {
+            (Some(snapshot), Some(nft)) => Ok(nft.commit("restore the rules of network policies", snapshot.clone())?),
+            _ => self.reach(pods),
+        }
+    }
+
     /// Takes the table away.
     pub fn drop_table(&mut self) -> Result<()> {
-        (self.policies, self.in_kernel) = (None, None);
+        (self.policies, self.in_kernel, self.inherited) = (None, None, None);
         Ok(self.nft.iter_mut().try_for_each(|nft| nft.drop_table(self.family, TABLE))?)
     }
 }

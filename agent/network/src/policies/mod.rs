@@ -16,3 +16,4 @@ pub mod state;
 mod table;
 
 pub use enforced::Enforced;
+pub(crate) use table::TABLE;

@@ -1,0 +1,146 @@
+//! Moves a peer from its direct route to VXLAN when the network drops packets with pod addresses, as clouds with source checks do.
+//!
+//! Both nodes must switch, they cannot coordinate, and a peer that is only booting looks the same as one behind such a network. So a node whose direct
+//! route fails first routes only the address of the peer's VXLAN device through the tunnel. That address responds once the peer has done the same.
+//! Pod traffic moves only after that. A tunnel that stops working is given up in the same way.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Mutex, Weak};
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use skiff_netlink::Cidr;
+
+use crate::config::inner_address;
+use crate::network::{Inner, Network, if_alive};
+use crate::peers::Way;
+use crate::probe::{self, Trial};
+use crate::routing::Detour;
+
+const TICK: Duration = Duration::from_secs(1);
+/// Between two checks of a path that works.
+const RECHECK: Duration = Duration::from_secs(10);
+const AT_ONCE: usize = 16;
+
+/// The address that is probed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Target {
+    /// The peer's address in its pod range, by the route that pod traffic takes.
+    Pods,
+    /// The peer's node address.
+    Machine,
+    /// The address of its VXLAN device.
+    Tunnel,
+}
+
+/// The next state of a path, and whether it carries pod traffic.
+fn decide(now: Option<Detour>, mut responds: impl FnMut(Target) -> bool) -> (Option<Detour>, bool) {
+    let working = now.filter(|detour| *detour == Detour::Tunnelled);
+    if responds(Target::Pods) {
+        return (working, true);
+    }
+    let is_testing = now == Some(Detour::Testing);
+    if !responds(if is_testing { Target::Tunnel } else { Target::Machine }) {
+        return (now, false);
+    }
+    // An outage may have ended between the two probes.
+    match responds(Target::Pods) {
+        true => (working, true),
+        false if is_testing => (Some(Detour::Tunnelled), true),
+        false => (Some(Detour::Testing), false),
+    }
+}
+
+impl Network {
+    /// Starts checking the direct routes of `--overlay auto`, until the network is dropped or torn down.
+    pub fn start_fallback(&self) -> Result<()> {
+        self.spawn("net-fallback", |inner| {
+            let mut due = BTreeMap::new();
+            while round(&inner, &mut due).is_some() {
+                std::thread::sleep(TICK);
+            }
+        })
+    }
+}
+
+/// Checks the paths that are longest overdue. None when the network is gone.
+fn round(inner: &Weak<Mutex<Inner>>, due: &mut BTreeMap<Cidr, Instant>) -> Option<()> {
+    let mut paths = if_alive(inner, |inner| {
+        let all = inner.routing.trials(&inner.config, |_| true).into_iter();
+        let all = all.map(|trial| (inner.routing.detours.get(&trial.to).copied(), trial));
+        all.filter(|(detour, trial)| detour.is_some() || matches!(trial.way, Some(Way::Direct { .. })))
+            .collect::<Vec<_>>()
+    })?;
+    let now = Instant::now();
+    *due = paths.iter().map(|(_, trial)| (trial.to, due.get(&trial.to).copied().unwrap_or(now))).collect();
+    paths.retain(|(_, trial)| due[&trial.to] <= now);
+    paths.sort_by_key(|(_, trial)| due[&trial.to]);
+    paths.truncate(AT_ONCE);
+    let outcomes: Vec<_> = std::thread::scope(|scope| {
+        let check = |(detour, trial): &(Option<Detour>, Trial)| decide(*detour, |target| responds(trial, target));
+        let threads: Vec<_> = paths.iter().map(|path| scope.spawn(move || check(path))).collect();
+        threads.into_iter().map(|thread| thread.join().ok()).collect()
+    });
+    for ((before, trial), outcome) in paths.iter().zip(outcomes) {
+        let Some((after, works)) = outcome else { continue };
+        due.insert(trial.to, Instant::now() + if works { RECHECK } else { TICK });
+        if after != *before {
+            if_alive(inner, |inner| switch(inner, trial, *before, after))?;
+        }
+    }
+    Some(())
+}
+
+fn responds(trial: &Trial, target: Target) -> bool {
+    let any = |like: IpAddr| Cidr::around(like, 0).base();
+    match target {
+        Target::Pods => probe::responds(inner_address(trial.from), inner_address(trial.to)),
+        Target::Machine => trial.way.is_some_and(|way| probe::responds(any(way.node_ip()), way.node_ip())),
+        Target::Tunnel => probe::responds(trial.from.base(), trial.to.base()),
+    }
+}
+
+fn switch(inner: &mut Inner, Trial { node, to, .. }: &Trial, before: Option<Detour>, after: Option<Detour>) {
+    inner.routing.detours.remove(to);
+    inner.routing.detours.extend(after.map(|detour| (*to, detour)));
+    match inner.routing.refresh(&mut inner.rt, &inner.config) {
+        Err(error) => tracing::warn!("cannot change the route to node {node} ({to}): {error:#}"),
+        Ok(()) if after == Some(Detour::Tunnelled) => {
+            tracing::info!("using VXLAN to node {node} ({to}): the network drops packets with pod addresses");
+        }
+        Ok(()) if before == Some(Detour::Tunnelled) => {
+            tracing::info!("VXLAN to node {node} ({to}) stopped responding: trying the direct route again");
+        }
+        Ok(()) => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Detour::{Testing, Tunnelled};
+    use Target::{Machine, Pods, Tunnel};
+
+    #[test]
+    fn pod_traffic_moves_only_to_a_tunnel_that_responds() {
+        let next = |now, responding: &[Target]| decide(now, |target| responding.contains(&target)).0;
+        assert_eq!(next(None, &[Pods, Machine]), None);
+        assert_eq!(next(None, &[]), None, "the peer is down");
+        assert_eq!(next(None, &[Machine]), Some(Testing));
+        assert_eq!(next(Some(Testing), &[Machine]), Some(Testing), "the peer is booting, or cannot fall back");
+        assert_eq!(next(Some(Testing), &[Machine, Tunnel]), Some(Tunnelled));
+        assert_eq!(next(Some(Testing), &[Pods, Machine, Tunnel]), None);
+        assert_eq!(next(Some(Tunnelled), &[Pods, Machine]), Some(Tunnelled));
+        assert_eq!(next(Some(Tunnelled), &[]), Some(Tunnelled));
+        assert_eq!(next(Some(Tunnelled), &[Machine]), Some(Testing));
+    }
+
+    #[test]
+    fn an_outage_that_ends_between_two_probes_changes_nothing() {
+        for now in [None, Some(Tunnelled)] {
+            let mut responses = [false, true, true].into_iter();
+            assert_eq!(decide(now, |_| responses.next().unwrap()), (now, true));
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Keeps the pod ranges and the cluster's members in the `trusted` zone of a firewalld that locks its nftables table (version 2.2 and later).
+//!
+//! Only the runtime configuration is changed, which a reload resets. A narrower zone or policy would have to be permanent and need a reload.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use skiff_netlink::Cidr;
+use skiff_netlink::nft::Table;
+
+use super::tool;
+use crate::observed::Repairs;
+
+pub fn is_its_table(table: &Table) -> bool {
+    table.name == "firewalld"
+}
+
+#[derive(Debug, Default)]
+pub struct Trusted {
+    /// The sources that the zone is known to have. `firewall-cmd` is too slow to run without a reason.
+    verified: Option<BTreeSet<Cidr>>,
+    /// The sources that this process added; it removes no others.
+    added: BTreeSet<Cidr>,
+}
+
+impl Trusted {
+    /// firewalld has changed its rules.
+    pub fn invalidate(&mut self) {
+        self.verified = None;
+    }
+
+    pub fn reconcile(&mut self, wanted: BTreeSet<Cidr>, repairs: &mut Repairs) {
+        if self.verified.as_ref() != Some(&wanted) {
+            let outcome = self.apply(&wanted);
+            self.verified = outcome.is_ok().then_some(wanted);
+            outcome
+                .transpose()
+                .into_iter()
+                .for_each(|outcome| repairs.note("firewalld's trusted zone".into(), outcome));
+        }
+    }
+
+    /// None if nothing had to change.
+    fn apply(&mut self, wanted: &BTreeSet<Cidr>) -> Result<Option<()>> {
+        let listed = tool::run("firewall-cmd", &["--zone=trusted", "--list-sources"])?;
+        let parse = |source: &str| source.parse().ok().or_else(|| source.parse().ok().map(Cidr::host));
+        let present: BTreeSet<Cidr> = listed.split_whitespace().filter_map(parse).collect();
+        let (missing, stale) = (wanted - &present, &(&self.added - wanted) & &present);
+        for (option, sources) in [("--add-source", &missing), ("--remove-source", &stale)] {
+            let options: Vec<_> = sources.iter().map(|source| format!("{option}={source}")).collect();
+            if !options.is_empty() {
+                let arguments: Vec<_> =
+                    ["--zone=trusted"].into_iter().chain(options.iter().map(String::as_str)).collect();
+                tool::run("firewall-cmd", &arguments)?;
+            }
+        }
+        self.added = &(&self.added | &missing) & wanted;
+        Ok((!missing.is_empty() || !stale.is_empty()).then_some(()))
+    }
+}

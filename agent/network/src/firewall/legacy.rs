@@ -1,0 +1,93 @@
+//! Keeps the accept rule in the filter table of iptables-legacy.
+//!
+//! That table has no netlink interface. A change is detected from its size, and applied with the host's own `iptables-legacy`. A change of policy does
+//! not alter the size, so the rule is added whatever the policy is.
+
+use std::os::fd::AsRawFd as _;
+
+use anyhow::{Result, ensure};
+use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+use skiff_netlink::nft::Family;
+
+use super::placement::{self, COMMENT, Hook, MARK, Role};
+use super::tool;
+use crate::observed::Repairs;
+
+const IPT_SO_GET_INFO: libc::c_int = 64;
+/// `struct ipt_getinfo`: the table's name, the offsets of its chains, its rule count and its size.
+type Info = [u8; 84];
+
+/// Whether the calling thread's namespace has the table. Any other query would create it.
+pub fn is_loaded(family: Family) -> bool {
+    let file = if family == Family::Ipv4 { "ip_tables_names" } else { "ip6_tables_names" };
+    let names = std::fs::read_to_string(format!("/proc/thread-self/net/{file}")).unwrap_or_default();
+    names.lines().any(|name| name == "filter")
+}
+
+/// A value that changes when a rule is added or removed.
+pub fn fingerprints() -> [Option<Info>; 2] {
+    [(Family::Ipv4, AddressFamily::Inet, libc::IPPROTO_IP), (Family::Ipv6, AddressFamily::Inet6, libc::IPPROTO_IPV6)]
+        .map(|(family, domain, level)| {
+            let socket =
+                is_loaded(family).then(|| socket(domain, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::Raw));
+            let socket = socket?.ok()?;
+            let (mut info, mut length): (Info, _) = ([0; _], size_of::<Info>() as libc::socklen_t);
+            info[..6].copy_from_slice(b"filter");
+            // SAFETY: the kernel reads and writes at most `length` bytes of `info`.
+            let result = unsafe {
+                libc::getsockopt(socket.as_raw_fd(), level, IPT_SO_GET_INFO, info.as_mut_ptr().cast(), &raw mut length)
+            };
+            (result == 0).then_some(info)
+        })
+}
+
+pub fn reconcile(family: Family, hook: Hook, repairs: &mut Repairs) {
+    let base = if family == Family::Ipv4 { "iptables" } else { "ip6tables" };
+    if let Some(outcome) = place(base, hook.chain()).transpose() {
+        repairs.note(format!("chain {} of {base}-legacy", hook.chain()), outcome);
+    }
+}
+
+/// None if the rule is in place.
+fn place(base: &str, chain: &str) -> Result<Option<()>> {
+    let mut program = format!("{base}-legacy");
+    if let Err(error) = tool::run(&program, &["--version"]) {
+        // A distribution that has only the legacy variant installs it under the plain name.
+        ensure!(tool::run(base, &["--version"]).is_ok_and(|version| !version.contains("nf_tables")), error);
+        program = base.to_owned();
+    }
+    let run = |arguments: &[&str]| tool::run(&program, &[&["-w", "2"], arguments].concat());
+    let roles: Vec<_> = run(&["-S", chain])?.lines().filter(|line| line.starts_with("-A ")).map(role).collect();
+    let Some(plan) = placement::plan(&roles) else { return Ok(None) };
+    let mark = format!("{MARK:#x}/{MARK:#x}");
+    let rule = ["-m", "mark", "--mark", &mark, "-m", "comment", "--comment", COMMENT, "-j", "ACCEPT"];
+    for _ in roles.iter().filter(|role| **role == Role::Ours) {
+        run(&[&["-D", chain], &rule[..]].concat())?;
+    }
+    let others = roles[..plan.before.unwrap_or(roles.len())].iter().filter(|role| **role != Role::Ours).count();
+    run(&[&["-I", chain, &(others + 1).to_string()], &rule[..]].concat())?;
+    Ok(Some(()))
+}
+
+/// `line` is one rule of `iptables -S`.
+fn role(line: &str) -> Role {
+    match line.split_whitespace().skip(2).collect::<Vec<_>>()[..] {
+        _ if line.contains(COMMENT) => Role::Ours,
+        ["-j", "DROP" | "REJECT", ..] => Role::CatchAll,
+        ["-j", chain] if placement::is_default_handler(chain) => Role::CatchAll,
+        _ => Role::Other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_unconditional_rules_are_catch_alls() {
+        assert_eq!(role("-A FORWARD -j REJECT --reject-with icmp-host-prohibited"), Role::CatchAll);
+        assert_eq!(role("-A INPUT -j ufw-after-input"), Role::CatchAll);
+        assert_eq!(role("-A FORWARD -j DOCKER-USER"), Role::Other);
+        assert_eq!(role("-A FORWARD -s 10.42.0.0/16 -j DROP"), Role::Other);
+    }
+}

@@ -1,0 +1,121 @@
+//! The table that marks cluster traffic for the accept rules. It changes no verdict itself.
+//!
+//! ```text
+//! input:    from a member to one of Skiff's ports
+//!           from a local pod; from any pod to the node's address in its pod range
+//! forward:  from a local pod
+//!           to a local pod from a pod or a member
+//!           to a pod after DNAT (Services, NodePorts, hostPorts)
+//!           to or from a pod on an established connection
+//! ```
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use anyhow::Result;
+use skiff_netlink::nft::{self, Batch, Chain, Data, Expr, Family, Kind, Load, Nft, REG_1};
+use skiff_netlink::{Cidr, octets};
+
+use super::placement::{Hook, MARK};
+use crate::config::Protocol;
+use crate::{layout, pods};
+
+const MEMBERS: &str = "members";
+/// Before the filter chains of iptables (0) and firewalld (10), and after mangle (-150), which may overwrite the mark.
+const PRIORITY: i32 = -90;
+const ESTABLISHED_OR_RELATED: u32 = 1 << 1 | 1 << 2;
+const FAMILIES: [Family; 2] = [Family::Ipv4, Family::Ipv6];
+
+/// The traffic that the host's firewall must accept.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Traffic {
+    /// One for each address family of pods.
+    pub pods: Vec<PodTraffic>,
+    /// The addresses of the cluster's nodes and servers.
+    pub members: BTreeSet<IpAddr>,
+    /// Open to members.
+    pub ports: BTreeSet<(Protocol, u16)>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PodTraffic {
+    pub own: Cidr,
+    pub cluster: Vec<Cidr>,
+    /// Local pods can be recognised by the names of their devices; with CNI plugins they cannot.
+    pub by_device: bool,
+}
+
+impl Traffic {
+    pub fn hooks(&self) -> Vec<Hook> {
+        let input = (!self.pods.is_empty() || !self.members.is_empty()).then_some(Hook::Input);
+        input.into_iter().chain((!self.pods.is_empty()).then_some(Hook::Forward)).collect()
+    }
+
+    pub fn families(&self) -> BTreeSet<Family> {
+        self.sources().into_iter().map(|source| Family::of(source.base())).collect()
+    }
+
+    /// The pod ranges and the members.
+    pub fn sources(&self) -> BTreeSet<Cidr> {
+        let pods = self.pods.iter().flat_map(|pods| pods.cluster.iter().copied());
+        pods.chain(self.members.iter().map(|ip| Cidr::host(*ip))).collect()
+    }
+}
+
+/// Replaces the table of each family that has traffic, and removes the others.
+pub fn write(nft: &mut Nft, table: &str, traffic: &Traffic) -> Result<()> {
+    for family in FAMILIES {
+        if traffic.families().contains(&family) {
+            nft.commit(&format!("the nftables table {table}"), batch(family, table, traffic))?;
+        } else if nft.has_table(family, table)? {
+            nft.drop_table(family, table)?;
+        }
+    }
+    Ok(())
+}
+
+pub fn remove(nft: &mut Nft, table: &str) -> Result<()> {
+    write(nft, table, &Traffic::default())
+}
+
+fn batch(family: Family, table: &str, traffic: &Traffic) -> Batch {
+    let mut batch = Batch::new(family, table);
+    batch.add_table();
+    batch.delete_table();
+    batch.add_table();
+    batch.add_map(&layout::set(MEMBERS, &[family.address()]));
+    let members = traffic.members.iter().filter(|ip| family.has(**ip));
+    batch.add_elements(MEMBERS, &members.map(|ip| (octets(*ip), Data::None)).collect::<Vec<_>>());
+    let name = |hook: Hook| hook.chain().to_lowercase();
+    for hook in traffic.hooks() {
+        let place =
+            nft::Hook { kind: Kind::Filter, number: hook as u32, priority: PRIORITY, device: None, drop: false };
+        batch.add_chain(&Chain { name: name(hook), hook: Some(place) });
+    }
+    let mut mark = |hook, conditions: &[&[Expr]]| {
+        batch.add_rule(&name(hook), &[conditions.concat(), Expr::add_to_mark(MARK)].concat());
+    };
+    let from_member = [Expr::Load(Load::Source, REG_1), Expr::InSet(MEMBERS.into(), REG_1)];
+    for (protocol, port) in &traffic.ports {
+        let protocol = [Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![protocol.number()])];
+        let port = [Expr::Load(Load::DestinationPort, REG_1), Expr::Equal(REG_1, port.to_be_bytes().to_vec())];
+        mark(Hook::Input, &[&protocol, &port, &from_member]);
+    }
+    for PodTraffic { own, cluster, by_device } in traffic.pods.iter().filter(|pods| family.has(pods.own.base())) {
+        let device = if *by_device { Expr::name_begins(Load::InputName, pods::DEVICES) } else { Vec::new() };
+        let [from_own, to_own] = [Load::Source, Load::Destination].map(|field| Expr::within(field, *own, true));
+        let established = Expr::any_bit(Load::ConnectionState, ESTABLISHED_OR_RELATED);
+        mark(Hook::Input, &[&device, &from_own]);
+        mark(Hook::Forward, &[&device, &from_own]);
+        mark(Hook::Forward, &[&to_own, &from_member]);
+        for range in cluster {
+            let [from_pod, to_pod] = [Load::Source, Load::Destination].map(|field| Expr::within(field, *range, true));
+            mark(Hook::Input, &[&to_own, &from_pod]);
+            mark(Hook::Forward, &[&to_own, &from_pod]);
+            mark(Hook::Forward, &[&to_pod, &Expr::any_bit(Load::ConnectionStatus, layout::STATUS_DNAT)]);
+            mark(Hook::Forward, &[&to_pod, &established]);
+            mark(Hook::Forward, &[&from_pod, &established]);
+        }
+    }
+    batch
+}

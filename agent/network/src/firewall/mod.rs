@@ -1,0 +1,172 @@
+//! Lets cluster traffic through a default-deny firewall on the host: Docker's, ufw's, firewalld's or a hand-written one.
+//!
+//! A packet must pass every base chain, so an accept in Skiff's own table overrides no drop elsewhere. The work is split in two:
+//!
+//! - `marks`: a table of Skiff's own sets one bit of the packet mark on cluster traffic. All knowledge of ranges, nodes and ports is there.
+//! - One constant rule in each default-deny input and forward chain accepts that bit. It stands after the administrator's rules and before the default
+//!   verdict (`placement`). `nftables` adds it over netlink, which covers iptables-nft, and `legacy` with `iptables-legacy`.
+//!
+//! A firewalld that locks its table gets trusted sources through its own client instead (`firewalld`).
+
+mod firewalld;
+mod legacy;
+mod marks;
+mod nftables;
+mod placement;
+mod tool;
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use skiff_netlink::monitor::Monitor;
+use skiff_netlink::nft::Nft;
+
+use crate::config::{Overlay, Protocol};
+use crate::network::{Network, if_alive};
+use crate::observed::{Repairs, summary};
+use crate::{encrypted, peers};
+use marks::{PodTraffic, Traffic};
+
+const NODE_TABLE: &str = "skiff-firewall";
+const SERVER_TABLE: &str = "skiff-firewall-server";
+/// The member list and iptables-legacy send no notifications and are polled.
+const TICK: Duration = Duration::from_secs(1);
+const PERIOD: Duration = Duration::from_secs(30);
+/// Batches the many transactions of a firewall that is starting.
+const PAUSE: Duration = Duration::from_millis(100);
+
+impl Network {
+    /// Keeps pod traffic accepted, and traffic from other nodes and from `servers` to the overlay, the API and the TCP port `layer_port` (0: none).
+    pub fn start_firewall(
+        &self,
+        layer_port: u16,
+        servers: impl Fn() -> Vec<SocketAddr> + Send + 'static,
+    ) -> Result<()> {
+        self.spawn("net-firewall", move |inner| {
+            run(NODE_TABLE, || {
+                let (config, peers) = if_alive(&inner, |inner| (inner.config.clone(), inner.routing.peers.clone()))?;
+                let servers = servers();
+                let nodes = peers.as_deref().unwrap_or_default().iter().flat_map(|peer| peer.node_ips.iter().copied());
+                let local = servers.iter().filter(|server| config.node_ips.contains(&server.ip()));
+                let tcp = local.map(SocketAddr::port).chain((layer_port != 0).then_some(layer_port));
+                let udp = match config.overlay {
+                    Overlay::Auto | Overlay::Vxlan => Some(peers::UDP_PORT),
+                    Overlay::Wireguard => Some(encrypted::UDP_PORT),
+                    Overlay::Direct | Overlay::None => None,
+                };
+                let pods = |ranges: &crate::Ranges| PodTraffic {
+                    own: ranges.pods,
+                    cluster: config.cluster(*ranges),
+                    by_device: !config.plugins,
+                };
+                Some(Traffic {
+                    pods: config.ranges.iter().map(pods).collect(),
+                    members: nodes.chain(servers.iter().map(SocketAddr::ip)).filter(|ip| !ip.is_loopback()).collect(),
+                    ports: tcp.map(|port| (Protocol::Tcp, port)).chain(udp.map(|port| (Protocol::Udp, port))).collect(),
+                })
+            });
+        })
+    }
+}
+
+/// Keeps a server's TCP `ports` open to the addresses that `members` returns, until it returns None. A server cannot leave this to its agent, which
+/// starts only once there is a quorum.
+pub fn start_for_server(
+    ports: [u16; 2],
+    members: impl Fn() -> Option<BTreeSet<IpAddr>> + Send + 'static,
+) -> Result<()> {
+    let ports = BTreeSet::from(ports.map(|port| (Protocol::Tcp, port)));
+    let traffic = move || Some(Traffic { pods: Vec::new(), members: members()?, ports: ports.clone() });
+    std::thread::Builder::new().name("net-firewall".into()).spawn(move || run(SERVER_TABLE, traffic))?;
+    Ok(())
+}
+
+/// Removes the marking tables from the calling thread's namespace. The accept rules then match nothing.
+pub fn withdraw() -> Result<()> {
+    let Some(mut nft) = Nft::open_if_there()? else { return Ok(()) };
+    [NODE_TABLE, SERVER_TABLE].into_iter().try_for_each(|table| marks::remove(&mut nft, table))
+}
+
+fn run(table: &'static str, wanted: impl Fn() -> Option<Traffic>) {
+    let (nft, mut monitor) = match Nft::open_if_there().and_then(|nft| Ok((nft, Monitor::nftables()?))) {
+        Ok((Some(nft), monitor)) => (nft, monitor),
+        // Without nftables nothing can be marked, and a server without root cannot change the firewall.
+        Ok((None, _)) => return,
+        Err(error) if error.errno() == libc::EPERM => return,
+        Err(error) => return tracing::warn!("cannot watch the host's firewall: {error}"),
+    };
+    let mut firewall = Firewall { table, nft, marked: None, trusted: Default::default(), failure: String::new() };
+    let (mut due, mut backoff, mut last) = (Instant::now(), TICK, None);
+    loop {
+        let changes = monitor.wait(TICK.min(due.saturating_duration_since(Instant::now())));
+        let Some(traffic) = wanted() else { return };
+        let is_damaged = changes.overrun || changes.tables.iter().any(|changed| changed.name == table);
+        if is_damaged {
+            firewall.marked = None;
+        }
+        if changes.overrun || changes.restructured.iter().any(firewalld::is_its_table) {
+            firewall.trusted.invalidate();
+        }
+        let now = (traffic, legacy::fingerprints());
+        if is_damaged || !changes.restructured.is_empty() || Instant::now() >= due || last.as_ref() != Some(&now) {
+            let repairs = firewall.reconcile(&now.0);
+            backoff = if repairs.failed.is_empty() { TICK } else { PERIOD.min(2 * backoff) };
+            // A change is checked again soon: the agent and the server of one machine may both have made it.
+            let is_settled = repairs.restored.is_empty() && repairs.failed.is_empty();
+            due = Instant::now() + if is_settled { PERIOD } else { backoff };
+            last = Some(now);
+        }
+        std::thread::sleep(PAUSE);
+    }
+}
+
+struct Firewall {
+    table: &'static str,
+    nft: Nft,
+    /// The content of the marking table, if it is known. The default means that there is no table.
+    marked: Option<Traffic>,
+    trusted: firewalld::Trusted,
+    /// The last one that was logged.
+    failure: String,
+}
+
+impl Firewall {
+    fn reconcile(&mut self, traffic: &Traffic) -> Repairs {
+        let mut repairs = Repairs::default();
+        if let Err(error) = self.apply(traffic, &mut repairs) {
+            repairs.failed.push(error.to_string());
+        }
+        if !repairs.restored.is_empty() {
+            tracing::info!("allowed cluster traffic in the host's firewall: {}", summary(&repairs.restored));
+        }
+        let failure = summary(&repairs.failed);
+        if !failure.is_empty() && failure != self.failure {
+            tracing::warn!("the host's firewall may drop cluster traffic, because Skiff cannot update {failure}");
+        }
+        self.failure = failure;
+        repairs
+    }
+
+    fn apply(&mut self, traffic: &Traffic, repairs: &mut Repairs) -> Result<()> {
+        let mut found = nftables::Found::default();
+        for hook in traffic.hooks() {
+            nftables::reconcile(&mut self.nft, hook, &traffic.families(), &mut found, repairs)?;
+            for family in traffic.families().into_iter().filter(|family| legacy::is_loaded(*family)) {
+                found.needs_marks = true;
+                legacy::reconcile(family, hook, repairs);
+            }
+        }
+        // A host without a firewall pays nothing per packet.
+        let marked = if found.needs_marks { traffic.clone() } else { Traffic::default() };
+        if self.marked.as_ref() != Some(&marked) {
+            marks::write(&mut self.nft, self.table, &marked)?;
+            self.marked = Some(marked);
+        }
+        if found.is_firewalld_locked {
+            self.trusted.reconcile(traffic.sources(), repairs);
+        }
+        Ok(())
+    }
+}

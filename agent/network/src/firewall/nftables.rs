@@ -1,0 +1,75 @@
+//! Keeps the accept rule in the default-deny chains of other programs' nftables tables, including those of iptables-nft.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use skiff_netlink::nft::{Batch, Expr, Family, FilterChain, Load, Nft, REG_1, Rule, Unconditional, Verdict};
+
+use super::firewalld;
+use super::placement::{self, COMMENT, Hook, MARK, Role};
+use crate::observed::Repairs;
+
+/// The kinds of firewall that were seen.
+#[derive(Debug, Default)]
+pub struct Found {
+    pub needs_marks: bool,
+    pub is_firewalld_locked: bool,
+}
+
+pub fn reconcile(
+    nft: &mut Nft,
+    hook: Hook,
+    families: &BTreeSet<Family>,
+    found: &mut Found,
+    repairs: &mut Repairs,
+) -> Result<()> {
+    for chain in nft.filter_chains()? {
+        let FilterChain { table, name, .. } = &chain;
+        let applies = chain.hook == hook as u32 && (table.family == Family::Inet || families.contains(&table.family));
+        // firewalld drops all new traffic with a temporary table while it reloads, and in panic mode.
+        if !applies || table.name.starts_with("skiff") || table.name.starts_with("firewalld_") {
+            continue;
+        }
+        let rules = nft.rules(table, name)?;
+        let roles: Vec<_> = rules.iter().map(role).collect();
+        if !chain.drops && !roles.contains(&Role::CatchAll) {
+            continue;
+        }
+        if firewalld::is_its_table(table) && nft.is_owned(table)? {
+            found.is_firewalld_locked = true;
+            continue;
+        }
+        found.needs_marks = true;
+        let Some(plan) = placement::plan(&roles) else { continue };
+        match place(nft, &chain, &rules, plan.before.map(|index| rules[index].handle)) {
+            // The chain changed meanwhile, which causes another pass.
+            Err(error) if error.is_gone() => {}
+            outcome => repairs.note(format!("chain {name} of nftables table {table}"), outcome),
+        }
+    }
+    Ok(())
+}
+
+fn role(rule: &Rule) -> Role {
+    match &rule.unconditional {
+        _ if rule.has_comment(COMMENT) => Role::Ours,
+        Some(Unconditional::Deny) => Role::CatchAll,
+        Some(Unconditional::Jump(chain)) if placement::is_default_handler(chain) => Role::CatchAll,
+        _ => Role::Other,
+    }
+}
+
+fn place(nft: &mut Nft, chain: &FilterChain, rules: &[Rule], before: Option<u64>) -> skiff_netlink::Result<()> {
+    let FilterChain { table, name, .. } = chain;
+    let mut commit = |condition: Vec<Expr>| {
+        let mut batch = Batch::new(table.family, &table.name);
+        rules.iter().filter(|rule| role(rule) == Role::Ours).for_each(|rule| batch.delete_rule(name, rule.handle));
+        batch.insert_rule(name, before, &[condition, vec![Expr::Verdict(Verdict::Accept)]].concat(), COMMENT);
+        nft.commit("add an accept rule", batch)
+    };
+    let bits = MARK.to_ne_bytes();
+    let native = vec![Expr::Load(Load::Mark, REG_1), Expr::only(REG_1, &bits), Expr::Equal(REG_1, bits.to_vec())];
+    // Older versions of iptables-nft cannot read a native mark match. A kernel without xtables modules has no such version in use.
+    let is_iptables = table.family != Family::Inet && [Hook::Input.chain(), Hook::Forward.chain()].contains(&&**name);
+    if is_iptables && commit(vec![Expr::XtMark(MARK)]).is_ok() { Ok(()) } else { commit(native) }
+}

@@ -1,0 +1,70 @@
+//! Where the accept rule belongs in another program's chain. Pure.
+//!
+//! It overrides only the default verdict: rules that deny specific traffic (`ufw deny`, `DOCKER-USER`) stay ahead of it and keep their effect.
+
+/// The bit of the packet mark that the rule accepts. kube-proxy, the CNI plugins, Calico and Tailscale use higher ones.
+pub const MARK: u32 = 0x1000;
+/// Identifies the rule.
+pub const COMMENT: &str = "skiff-cluster-traffic";
+
+/// A hook at which a firewall can drop cluster traffic, with its netfilter number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hook {
+    Input = 1,
+    Forward = 2,
+}
+
+impl Hook {
+    /// The name of its chain in iptables.
+    pub fn chain(self) -> &'static str {
+        if self == Hook::Input { "INPUT" } else { "FORWARD" }
+    }
+}
+
+/// The role of an existing rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Ours,
+    /// Applies the default verdict to all remaining packets.
+    CatchAll,
+    Other,
+}
+
+/// Whether an unconditional jump to this chain starts the default handling of ufw (logging, then rejecting) or firewalld (zones).
+pub fn is_default_handler(chain: &str) -> bool {
+    chain.starts_with("ufw-after-")
+        || chain.starts_with("ufw6-after-")
+        || chain.starts_with("filter_") && (chain.contains("_ZONES") || chain.contains("_POLICIES"))
+}
+
+/// Delete all of our rules, then insert one.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// The index of the rule before which it goes; None for the end.
+    pub before: Option<usize>,
+}
+
+/// None if the chain has the rule once, in its place.
+pub fn plan(rules: &[Role]) -> Option<Plan> {
+    let before = rules.iter().position(|role| *role == Role::CatchAll);
+    let is_in_place = rules[..before.unwrap_or(rules.len())].last() == Some(&Role::Ours);
+    (!is_in_place || rules.iter().filter(|role| **role == Role::Ours).count() > 1).then_some(Plan { before })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Role::{CatchAll, Other, Ours};
+    use super::*;
+
+    #[test]
+    fn the_rule_stands_once_between_specific_rules_and_the_default() {
+        let before = |rules: &[Role]| plan(rules).map(|plan| plan.before);
+        assert_eq!(before(&[]), Some(None));
+        assert_eq!(before(&[Other, Ours]), None);
+        assert_eq!(before(&[Ours, Other]), Some(None));
+        assert_eq!(before(&[Other, CatchAll, CatchAll, Other]), Some(Some(1)));
+        assert_eq!(before(&[Other, Ours, CatchAll, Other]), None);
+        assert_eq!(before(&[CatchAll, Ours]), Some(Some(0)));
+        assert_eq!(before(&[Ours, Ours, CatchAll]), Some(Some(2)));
+    }
+}

@@ -1,0 +1,213 @@
+//! Restores the node's network after other software has changed it: a firewall reload, a link flap, a restart of systemd-networkd.
+//!
+//! One thread waits for netlink notifications. Links, addresses, routes, neighbours and sysctls are read back and compared after each relevant
+//! notification and on a period. An nftables table is too large for that, and does not need it: the kernel reports every change with its author, or an
+//! overrun. A table that another program has touched is replaced in one transaction. Skiff's own changes cause no notification here, and a
+//! comparison that finds no difference writes nothing, so the loop cannot trigger itself.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::{Mutex, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use skiff_netlink::monitor::{Changes, Monitor};
+use skiff_netlink::netns;
+use skiff_netlink::nft::Table;
+use skiff_netlink::route::Neighbour;
+
+use crate::config::Overlay;
+use crate::network::{self, Inner, Network, if_alive};
+use crate::observed::{Observed, Repairs, summary};
+use crate::pods::{self, Wire};
+use crate::stack::Attached;
+use crate::{encrypted, layout, parameters, policies};
+
+const PERIOD: Duration = Duration::from_secs(10);
+const RETRY: Duration = Duration::from_secs(1);
+/// The pause after a pass is a few times its duration, within these bounds. It batches bursts and limits the CPU share.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Beyond this many repairs in a minute, another program is undoing them, and logging stops for the rest of that minute.
+const LOGGED_PER_MINUTE: u32 = 30;
+
+impl Network {
+    /// Starts the repair loop, which runs until the network is dropped or torn down. Each repair is logged once and passed to `on_repair`.
+    pub fn start_repairs(&self, on_repair: impl Fn(String) + Send + 'static) -> Result<()> {
+        let monitor = self.inner.lock().unwrap_or_else(PoisonError::into_inner).monitor.take();
+        let monitor = monitor.context("the repair loop is already running")?;
+        self.spawn("net-repair", move |inner| run(&inner, monitor, &on_repair))
+    }
+}
+
+fn run(inner: &Weak<Mutex<Inner>>, mut monitor: Monitor, on_repair: &dyn Fn(String)) {
+    let (mut damaged, mut due) = (BTreeSet::new(), Instant::now());
+    let mut log = Log { since: Instant::now(), count: 0, failure: String::new() };
+    loop {
+        let changes = monitor.wait(due.saturating_duration_since(Instant::now()));
+        let began = Instant::now();
+        let pass = |inner: &mut Inner| {
+            let mut repairs = Repairs::default();
+            inner.repair_tables(&changes, &mut damaged, &mut repairs);
+            let compares = began >= due || inner.is_affected_by(&changes);
+            if compares && let Err(error) = inner.repair_routing(&mut repairs) {
+                repairs.failed.push(format!("{error:#}"));
+            }
+            (repairs, compares)
+        };
+        let Some((repairs, compared)) = if_alive(inner, pass) else { return };
+        if !repairs.failed.is_empty() {
+            due = Instant::now() + RETRY;
+        } else if compared {
+            due = Instant::now() + PERIOD;
+        }
+        log.write(&repairs, compared, on_repair);
+        std::thread::sleep((4 * began.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX));
+    }
+}
+
+struct Log {
+    since: Instant,
+    count: u32,
+    /// The last one that was logged.
+    failure: String,
+}
+
+impl Log {
+    /// `is_complete`: the pass compared everything, so that no failure means recovery.
+    fn write(&mut self, repairs: &Repairs, is_complete: bool, on_repair: &dyn Fn(String)) {
+        let failure = summary(&repairs.failed);
+        if !failure.is_empty() && failure != self.failure {
+            tracing::warn!("cannot repair the node's network yet, retrying: {failure}");
+        }
+        if is_complete || !failure.is_empty() {
+            self.failure = failure;
+        }
+        if repairs.restored.is_empty() {
+            return;
+        }
+        if self.since.elapsed() > Duration::from_secs(60) {
+            (self.since, self.count) = (Instant::now(), 0);
+        }
+        self.count += 1;
+        let mut message = format!("repaired the node's network: restored {}", summary(&repairs.restored));
+        if self.count == LOGGED_PER_MINUTE {
+            message += "; another program keeps changing it, so further repairs in this minute are not logged";
+        }
+        if self.count <= LOGGED_PER_MINUTE {
+            tracing::warn!("{message}");
+            on_repair(message);
+        }
+    }
+}
+
+impl Inner {
+    /// Replaces the tables that another program changed. `damaged` carries those that could not be replaced over to the next pass.
+    fn repair_tables(&mut self, changes: &Changes, damaged: &mut BTreeSet<Table>, repairs: &mut Repairs) {
+        let guard = (self.config.overlay == Overlay::Wireguard).then_some(encrypted::GUARD_TABLE);
+        let cause = match &changes.process {
+            _ if changes.overrun => " (notifications were lost)".to_owned(),
+            Some(process) => format!(" (changed by {})", process.escape_debug()),
+            None => String::new(),
+        };
+        // The tables that drop packets come first.
+        for name in guard.into_iter().chain([policies::TABLE, layout::TABLE]) {
+            for stack in &mut self.stacks {
+                let table = Table::new(stack.family, name);
+                if !(damaged.remove(&table) || changes.overrun || changes.tables.contains(&table)) {
+                    continue;
+                }
+                let outcome = match name {
+                    layout::TABLE => stack.restore(&self.wanted),
+                    policies::TABLE => stack.restore_policies(&self.wanted),
+                    _ => encrypted::guard(&self.config),
+                };
+                damaged.extend(outcome.is_err().then(|| table.clone()));
+                repairs.note(format!("nftables table {table}{cause}"), outcome);
+            }
+        }
+    }
+
+    fn is_affected_by(&self, changes: &Changes) -> bool {
+        let mut devices = self.wanted.pods.values().filter_map(|pod| pod.device).chain([self.routing.tunnel]);
+        changes.links_or_routes || devices.any(|device| changes.neighbours.contains(&device))
+    }
+
+    /// Compares everything except nftables with the kernel.
+    fn repair_routing(&mut self, repairs: &mut Repairs) -> Result<()> {
+        let mut observed = Observed::read(&mut self.rt)?;
+        let links: Vec<_> = observed.links.values().cloned().collect();
+        for stack in &self.stacks {
+            match parameters::forward(stack.family, &links) {
+                Ok(changed) => repairs.restored.extend(changed),
+                Err(error) => repairs.failed.push(error.to_string()),
+            }
+        }
+        if !observed.is_up(self.loopback) {
+            repairs.note("device lo".into(), self.rt.set_up(self.loopback));
+        }
+        // The node's address may have moved to another device. While it is on none, the last one stands.
+        let moved = self.config.node_ips.iter().map(|ip| network::uplink(*ip, &observed.addresses, &links));
+        let uplinks: Vec<_> = moved.zip(&self.uplinks).map(|(now, before)| now.unwrap_or(*before)).collect();
+        let mut is_outdated = uplinks != self.uplinks;
+        if is_outdated {
+            let outcome = self.routing.set_uplinks(&mut self.rt, &self.config, &uplinks);
+            self.uplinks = if outcome.is_ok() { uplinks } else { self.uplinks.clone() };
+            repairs.note("routes on the changed uplink".into(), outcome);
+        }
+        is_outdated |= self.routing.repair_device(&mut self.rt, &self.config, &observed, repairs);
+        if is_outdated {
+            observed = Observed::read(&mut self.rt)?;
+        }
+        for stack in &self.stacks {
+            stack.repair(
+                &mut self.rt,
+                (self.loopback, network::uplink_device(&self.uplinks, stack)),
+                &observed,
+                repairs,
+            );
+        }
+        self.routing.repair_routes(&mut self.rt, &self.config, &observed, repairs);
+        self.repair_pods(&observed, repairs);
+        Ok(())
+    }
+
+    fn repair_pods(&mut self, observed: &Observed, repairs: &mut Repairs) {
+        let mtu = self.routing.pod_mtu(&self.config);
+        for (uid, pod) in self.wanted.pods.iter_mut().filter(|(_, pod)| pod.is_open) {
+            let Some(mut device) = pod.device.filter(|device| !is_connected(observed, *device, pod)) else { continue };
+            let what = format!("link to pod {}", pod.ips[0]);
+            if !observed.links.contains_key(&device) {
+                // A pod that has exited has no namespace any more.
+                let Some(origin) = &pod.origin else { continue };
+                let is_same = |file: &std::fs::File| file.metadata().is_ok_and(|file| file.ino() == origin.inode);
+                let Some(inside) = netns::open(&origin.netns).ok().filter(is_same) else { continue };
+                let wire =
+                    Wire { uid, node: &self.namespace, pod: &inside, ips: &pod.ips, mtu, wishes: &origin.wishes };
+                match pods::connect(&mut self.rt, &wire) {
+                    Ok(index) => device = *pod.device.insert(index),
+                    Err(error) => {
+                        repairs.note(what, Err(error));
+                        continue;
+                    }
+                }
+            }
+            let outcome = (self.rt.set_mac(device, pods::NODE_MAC))
+                .and_then(|()| pods::raise(&mut self.rt, device, &pod.ips))
+                .and_then(|()| pod.ips.iter().try_for_each(|ip| pods::open(&mut self.rt, device, *ip)));
+            if !outcome.as_ref().is_err_and(skiff_netlink::Error::is_gone) {
+                repairs.note(what, outcome);
+            }
+        }
+    }
+}
+
+/// Whether the node's end of a pod's veth pair is as it was configured.
+fn is_connected(observed: &Observed, device: u32, pod: &Attached) -> bool {
+    let mac = pods::mac(&pod.ips);
+    let is_routed = |ip: &std::net::IpAddr| {
+        observed.has_route(&pods::way(device, *ip)) && observed.neighbours.contains(&Neighbour { device, ip: *ip, mac })
+    };
+    observed.links.get(&device).is_some_and(|link| link.up && link.mac == Some(pods::NODE_MAC))
+        && pod.ips.iter().all(is_routed)
+}

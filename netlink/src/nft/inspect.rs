@@ -1,0 +1,188 @@
+//! Reads nftables back from the kernel: the filter chains of other programs, and snapshots of whole tables.
+
+use std::fmt;
+
+use crate::Result;
+use crate::nft::batch::{Batch, NEWCHAIN, NEWRULE, NEWSET, NEWSETELEM, NEWTABLE, Nft, SUBSYSTEM};
+use crate::nft::family::Family;
+use crate::wire::{self, Message};
+
+const TABLE_OWNER: u32 = 2;
+const SET_TIMEOUT: u32 = 16;
+
+/// Identifies a table.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Table {
+    pub family: Family,
+    pub name: String,
+}
+
+impl Table {
+    pub fn new(family: Family, name: &str) -> Table {
+        Table { family, name: name.to_owned() }
+    }
+
+    /// Every nftables object names its table in its first attribute.
+    pub(crate) fn named_in(payload: &[u8]) -> Option<Table> {
+        let name = wire::text(wire::find(payload.get(4..)?, 1)?);
+        Some(Table { family: Family::from_number(payload[0])?, name })
+    }
+}
+
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.family.keyword(), self.name)
+    }
+}
+
+/// A base chain of type `filter`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FilterChain {
+    pub table: Table,
+    pub name: String,
+    /// As [`crate::nft::Hook::number`].
+    pub hook: u32,
+    /// Its policy is `drop`.
+    pub drops: bool,
+}
+
+/// What a rule does to every packet that reaches it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Unconditional {
+    /// Drop or reject.
+    Deny,
+    Jump(String),
+}
+
+/// A rule as the kernel lists it.
+#[derive(Debug, Clone)]
+pub struct Rule {
+    pub handle: u64,
+    /// None if the rule has a match, or another verdict.
+    pub unconditional: Option<Unconditional>,
+    attributes: Vec<u8>,
+}
+
+impl Rule {
+    /// Whether the rule carries this comment, as nft or as iptables stores it.
+    pub fn has_comment(&self, comment: &str) -> bool {
+        self.attributes.windows(comment.len()).any(|bytes| bytes == comment.as_bytes())
+    }
+}
+
+impl Nft {
+    pub fn filter_chains(&mut self) -> Result<Vec<FilterChain>> {
+        let chain = |payload: &Vec<u8>| {
+            let attribute = |kind| wire::find(payload.get(4..)?, kind);
+            (wire::text(attribute(7)?) == "filter").then_some(FilterChain {
+                table: Table::named_in(payload)?,
+                name: wire::text(attribute(3)?),
+                hook: number(attribute(4)?, 1)?,
+                drops: number(&payload[4..], 5) == Some(0),
+            })
+        };
+        Ok(self.list(NEWCHAIN, None, None)?.iter().filter_map(chain).collect())
+    }
+
+    /// The rules of a chain, in order.
+    pub fn rules(&mut self, table: &Table, chain: &str) -> Result<Vec<Rule>> {
+        let rule = |payload: &Vec<u8>| {
+            let attributes = payload.get(4..)?;
+            (wire::text(wire::find(attributes, 2)?) == chain).then_some(Rule {
+                handle: u64::from_be_bytes(wire::find(attributes, 3)?.try_into().ok()?),
+                unconditional: wire::find(attributes, 4).and_then(unconditional),
+                attributes: attributes.to_vec(),
+            })
+        };
+        Ok(self.list(NEWRULE, Some(table), Some(chain))?.iter().filter_map(rule).collect())
+    }
+
+    /// Whether only the process that created the table may change it.
+    pub fn is_owned(&mut self, table: &Table) -> Result<bool> {
+        let owned = |payload: &Vec<u8>| number(&payload[4..], 2).is_some_and(|flags| flags & TABLE_OWNER != 0);
+        Ok(self.list(NEWTABLE, Some(table), None)?.iter().any(owned))
+    }
+
+    /// A batch that replaces the table with what it holds now, except for elements that expire. None if there is no such table.
+    pub fn snapshot(&mut self, table: &Table) -> Result<Option<Batch>> {
+        if !self.has_table(table.family, &table.name)? {
+            return Ok(None);
+        }
+        let mut batch = Batch::new(table.family, &table.name);
+        batch.add_table();
+        batch.delete_table();
+        batch.add_table();
+        // Handles, positions and reference counts are the kernel's to assign.
+        for chain in self.list(NEWCHAIN, Some(table), None)? {
+            batch.push(NEWCHAIN, libc::NLM_F_CREATE, |message| copy(message, &chain, &[1, 3, 4, 5, 7]));
+        }
+        for (id, set) in (1..).zip(self.list(NEWSET, Some(table), None)?) {
+            batch.push(NEWSET, libc::NLM_F_CREATE, |message| {
+                copy(message, &set, &[1, 2, 3, 4, 5, 6, 7]);
+                message.number_be(10, id);
+            });
+            let name = wire::find(&set[4..], 2).map(wire::text).unwrap_or_default();
+            if number(&set[4..], 3).unwrap_or(0) & SET_TIMEOUT != 0 {
+                continue;
+            }
+            for elements in self.list(NEWSETELEM, Some(table), Some(&name))? {
+                if wire::find(&elements[4..], 3).is_some_and(|list| !list.is_empty()) {
+                    batch.push(NEWSETELEM, libc::NLM_F_CREATE, |message| copy(message, &elements, &[1, 2, 3]));
+                }
+            }
+        }
+        for rule in self.list(NEWRULE, Some(table), None)? {
+            batch.push(NEWRULE, libc::NLM_F_CREATE | libc::NLM_F_APPEND, |message| copy(message, &rule, &[1, 2, 4]));
+        }
+        Ok(Some(batch))
+    }
+
+    /// The payloads of all objects of the kind that `new` creates. `within`: a chain or a set of the table.
+    fn list(&mut self, new: u16, table: Option<&Table>, within: Option<&str>) -> Result<Vec<Vec<u8>>> {
+        // Each GET message follows its NEW message in `enum nf_tables_msg_types`.
+        let mut message = Message::new(SUBSYSTEM | (new + 1), 0);
+        message.raw(&[table.map_or(0, |table| table.family as u8), 0, 0, 0]);
+        for (kind, name) in (1..).zip(table.map(|table| table.name.as_str()).into_iter().chain(within)) {
+            message.text(kind, name);
+        }
+        let mut found = Vec::new();
+        self.socket.dump("list the nftables ruleset", message, |_, payload| {
+            if table.is_none() || Table::named_in(payload).as_ref() == table {
+                found.push(payload.to_vec());
+            }
+        })?;
+        Ok(found)
+    }
+}
+
+fn number(attributes: &[u8], kind: u16) -> Option<u32> {
+    Some(u32::from_be_bytes(wire::find(attributes, kind)?.try_into().ok()?))
+}
+
+fn copy(message: &mut Message, payload: &[u8], kinds: &[u16]) {
+    for (kind, value) in wire::attributes(&payload[4..]).filter(|(kind, _)| kinds.contains(kind)) {
+        message.attr(kind, value);
+    }
+}
+
+fn unconditional(expressions: &[u8]) -> Option<Unconditional> {
+    let text = |attributes, kind| wire::find(attributes, kind).map(wire::text).unwrap_or_default();
+    for (_, expression) in wire::attributes(expressions) {
+        let data = wire::find(expression, 2).unwrap_or_default();
+        match text(expression, 1).as_str() {
+            "counter" | "log" => {}
+            "match" if text(data, 1) == "comment" => {}
+            "reject" => return Some(Unconditional::Deny),
+            "target" if text(data, 1) == "REJECT" => return Some(Unconditional::Deny),
+            "immediate" => {
+                let verdict = wire::find(wire::find(data, 2)?, 2)?;
+                return match wire::find(verdict, 2) {
+                    Some(chain) => Some(Unconditional::Jump(wire::text(chain))),
+                    None => (number(verdict, 1)? == libc::NF_DROP as u32).then_some(Unconditional::Deny),
+                };
+            }
+            _ => return None,
+        }
+    }
+    None
+}
