@@ -1,4 +1,6 @@
-//! What a node finds wrong with itself and with its ways to the others, when `skiff doctor` asks (`nodes/NAME/proxy/checkup`).
+//! The node's side of `skiff doctor` (`nodes/NAME/proxy/checkup`): checks of the host and of the paths to other nodes.
+
+pub mod probe_pods;
 
 use super::names::Names;
 use axum::{Json, Router, routing::get};
@@ -32,11 +34,12 @@ struct Readings {
 
 /// `dir`: where the agent keeps its data.
 pub(super) fn route(network: &Network, names: &Names, dir: &Path) -> Router {
+    let probe_pods = probe_pods::routes(network.clone());
     let node = Arc::new(tokio::sync::Mutex::new((network.clone(), names.clone(), dir.to_owned())));
     let answer = async move || {
         // One at a time: each takes threads, and the others' kernels refuse only so often.
         let (network, names, dir) = &*node.lock().await;
-        let mut faults = faults(&read(dir, network));
+        let mut faults = faults(&read(dir, &network.pods()));
         faults.extend(network.shortcoming().map(str::to_owned));
         faults.extend(
             names
@@ -53,13 +56,18 @@ pub(super) fn route(network: &Network, names: &Names, dir: &Path) -> Router {
             now_ms: jiff::Timestamp::now().as_millisecond(),
         })
     };
-    Router::new().route("/checkup", get(answer))
+    Router::new().route("/checkup", get(answer)).merge(probe_pods)
 }
 
-fn read(dir: &Path, network: &Network) -> Readings {
+/// The faults of this host that need no agent: a full disk or conntrack table, and missing cgroup controllers. `dir` must exist.
+pub fn host_faults(dir: &Path) -> Vec<String> {
+    faults(&read(dir, &[]))
+}
+
+fn read(dir: &Path, pods: &[skiff_network::Pod]) -> Readings {
     let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let number = |name: &str| text(&format!("/proc/sys/net/{name}")).trim().parse().unwrap_or(0);
-    let ips: Vec<_> = network.pods().into_iter().flat_map(|pod| pod.ips).collect();
+    let ips: Vec<_> = pods.iter().flat_map(|pod| &pod.ips).collect();
     let switches = [("ipv4/ip_forward", true), ("ipv6/conf/all/forwarding", false)].into_iter();
     let off = switches.filter(|(name, four)| ips.iter().any(|ip| ip.is_ipv4() == *four) && number(name) == 0);
     let disk = nix::sys::statvfs::statvfs(dir).ok();
@@ -100,7 +108,7 @@ fn faults(readings: &Readings) -> Vec<String> {
         format!("control groups have no controller {name}, so such limits do not hold: boot with cgroup_enable={name}")
     });
     let off = readings.unforwarded.iter().map(|name| {
-        format!("somebody set net/{name} to 0, so pods reach nothing: see /etc/sysctl.d, and start the agent again")
+        format!("net/{name} is 0 although the agent keeps setting it, so pods reach nothing: find the program that resets it")
     });
     full.chain(absent).chain(off).collect()
 }

@@ -17,6 +17,8 @@ struct Faulty {
     files: MemoryDisk,
     syncs_fail: Arc<AtomicBool>,
     full: Arc<AtomicBool>,
+    /// Files cannot be created or grow.
+    allocation_fails: Arc<AtomicBool>,
     stall_ms: Arc<AtomicU64>,
     short: Arc<AtomicBool>,
 }
@@ -81,9 +83,15 @@ impl Disk for Faulty {
     }
     fn make_zeroed(&self, name: &str, len: usize) -> io::Result<()> {
         self.room()?;
+        if self.allocation_fails.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         self.files.make_zeroed(name, len)
     }
     fn write_at(&self, name: &str, offset: u64, data: &[u8]) -> io::Result<()> {
+        if self.allocation_fails.load(Ordering::Relaxed) && offset + data.len() as u64 > self.files.size(name)? {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         if self.room().is_err() {
             // As much as there was room for.
             self.files.write_at(name, offset, &data[..data.len() / 2])?;
@@ -272,6 +280,39 @@ async fn a_full_disk_is_waited_for() {
     let again = start(&disk.copy()).await.unwrap();
     assert_eq!(all(&again).await, found);
     again.stop().await;
+}
+
+/// A disk on which allocated blocks can still be overwritten, as on ext4 and XFS.
+#[tokio::test]
+async fn a_full_disk_leaves_the_preallocated_log_to_deletions() {
+    let disk = Faulty::default();
+    let store = start(&disk).await.unwrap();
+    put(&store, "key", "value").await.unwrap();
+    disk.allocation_fails.store(true, Ordering::Relaxed);
+    let value = "x".repeat(100_000);
+    let rejection = loop {
+        if let Err(error) = put(&store, "large", &value).await {
+            break error;
+        }
+    };
+    assert!(matches!(rejection, Error::NoSpace), "{rejection}");
+    assert!(store.lack_of_space().is_some_and(|why| why.contains("disk")));
+    store.txn_for_deletion(Txn::of(Op::put("key", "terminating"))).await.unwrap();
+    delete(&store, "key").await.unwrap();
+    store.stop().await;
+}
+
+#[tokio::test]
+async fn a_store_at_its_quota_accepts_the_puts_of_a_deletion() {
+    let mut config = Config::default();
+    config.limits.quota_bytes = 10_000;
+    let store = Store::start_on(Arc::new(Faulty::default()), config).await.unwrap();
+    let large = "x".repeat(20_000);
+    assert!(matches!(put(&store, "large", &large).await, Err(Error::NoSpace)));
+    store.txn_for_deletion(Txn::of(Op::put("key", large.clone()))).await.unwrap();
+    assert!(matches!(put(&store, "other", "value").await, Err(Error::NoSpace)));
+    assert!(store.lack_of_space().is_some_and(|why| why.contains("quota")));
+    store.stop().await;
 }
 
 #[tokio::test]

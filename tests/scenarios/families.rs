@@ -139,10 +139,9 @@ fn doctor(local: &Local, ways: usize) -> anyhow::Result<()> {
     let status = local.cluster()?.host.status()?;
     let a2 = status.nodes.iter().find(|node| node.name == "a2").context("the node a2")?;
     let a2 = std::fs::File::open(format!("/proc/{}/fd/{}", status.pid, a2.namespace_fd))?;
-    // The way back is lost.
-    let flush =
-        || std::process::Command::new("ip").args("-6 route flush dev eth0 root fd00:42::/56".split(' ')).status();
-    ensure!(skiff_netlink::netns::inside_file(&a2, flush)??.success());
+    // The return path is lost, in a way that the agent does not repair.
+    let cut = || std::process::Command::new("ip").args("-6 rule add to fd00:42::/56 blackhole".split(' ')).status();
+    ensure!(skiff_netlink::netns::inside_file(&a2, cut)??.success());
     says(&|said, is_well| {
         !is_well
             && said.contains("a1 -> a2 (fd00:42:")

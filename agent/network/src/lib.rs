@@ -32,6 +32,7 @@ pub mod peers;
 pub mod pod_probe;
 mod pods;
 pub mod policies;
+pub mod preflight;
 pub mod probe;
 pub mod program;
 mod ranges;

@@ -229,7 +229,7 @@ impl Routing {
 
     pub fn pod_mtu(&self, config: &Config) -> u32 {
         let wraps = matches!(config.overlay, Overlay::Vxlan | Overlay::Wireguard)
-            || self.ways.values().any(|way| matches!(way, Way::Tunnel { .. }));
+            || self.ways.iter().any(|(to, way)| matches!(way, Way::Tunnel { .. }) && to.size() > 1);
         let room = if wraps { peers::overhead_bytes(config) } else { 0 };
         let narrowest = self.uplinks.iter().map(|uplink| uplink.mtu).min().unwrap_or_default();
         config.mtu.unwrap_or(narrowest.saturating_sub(room))

@@ -16,6 +16,11 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// Whether the user named a kubeconfig.
+    pub fn is_named(&self) -> bool {
+        self.kubeconfig.is_some() || std::env::var_os("KUBECONFIG").is_some()
+    }
+
     /// The API, with the namespace that was asked for.
     pub fn api(&self) -> anyhow::Result<Api> {
         let mut api = match &self.kubeconfig {

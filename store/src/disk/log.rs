@@ -195,34 +195,17 @@ impl Log {
     /// Whether `bytes` more belong into a new segment: when this one's zeros are used up, as soon as the next one is ready; however
     /// that is, when this one has grown too large.
     fn is_next_due(&mut self, bytes: usize) -> bool {
-        let Some(segment) = self.segments.last() else { return true };
-        if segment.bytes + bytes <= segment.made {
-            return false;
+        if self.segments.is_empty() {
+            return true;
         }
-        let too_large = segment.bytes >= self.sizes.segment_bytes();
-        match &self.ahead {
-            Ahead::None => {
-                self.prepare_ahead();
-                too_large
-            }
-            Ahead::Ready => true,
-            Ahead::Making(made) => match made.try_recv() {
-                Ok(Ok(())) => {
-                    (self.ahead, self.short) = (Ahead::Ready, false);
-                    true
-                }
-                Err(TryRecvError::Empty) => too_large,
-                Ok(Err(e)) => {
-                    self.ahead = Ahead::None;
-                    self.short = is_full(&e);
-                    too_large
-                }
-                Err(TryRecvError::Disconnected) => {
-                    self.ahead = Ahead::None;
-                    too_large
-                }
-            },
+        // A full disk must be noticed while this segment still has room: that room is the reserve for deletions.
+        if !self.short || matches!(self.ahead, Ahead::Making(_)) {
+            self.look_for_room();
         }
+        self.segments.last().is_some_and(|segment| {
+            segment.bytes + bytes > segment.made
+                && (matches!(self.ahead, Ahead::Ready) || segment.bytes >= self.sizes.segment_bytes())
+        })
     }
 
     /// Whether the disk has no room for the next segment. What is left of this one still takes batches.
@@ -230,7 +213,7 @@ impl Log {
         self.short
     }
 
-    /// Tries to make the next segment again, if there was no room for it; its outcome shows in a later call.
+    /// Starts to make the next segment unless it is ready or in progress; the outcome shows in a later call.
     pub fn look_for_room(&mut self) {
         match &self.ahead {
             Ahead::Making(made) => match made.try_recv() {

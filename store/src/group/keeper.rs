@@ -13,6 +13,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const COMPACT_EVERY: Duration = Duration::from_secs(5);
+/// How often a deletion competes with other writers that raise the space alarm again.
+const DELETION_ATTEMPTS: usize = 16;
 /// Leases whose end is proposed at once.
 const ENDS_AT_ONCE: usize = 256;
 /// How long an end that failed waits for another attempt.
@@ -214,6 +216,31 @@ fn compaction_due(
 }
 
 impl Store {
+    /// Why this member rejects new data, if it does.
+    pub fn lack_of_space(&self) -> Option<&'static str> {
+        if self.shared().disk_full.load(Ordering::Acquire) {
+            return Some("the store's disk is full: free space on it");
+        }
+        self.shared().look().is_full().then_some("the store has reached its quota: delete objects")
+    }
+
+    /// Like [`Store::txn`], for the small puts that a deletion needs: a deletion timestamp, the removal of a finalizer. They are accepted although
+    /// the disk is full or the quota is reached.
+    pub async fn txn_for_deletion(&self, mut txn: Txn) -> Result<TxnResponse, Error> {
+        let fence = txn.fence.take().unwrap_or(0);
+        for _ in 0..DELETION_ATTEMPTS {
+            // Every replica rejects puts while the alarm stands. The next ordinary put that exceeds the quota raises it again.
+            for alarm in self.alarms().into_iter().filter(|alarm| alarm.kind == AlarmKind::NoSpace) {
+                self.alarm(alarm, false).await?;
+            }
+            match self.submit(fence, Kind::Txn(txn.clone())).await {
+                Err(Error::NoSpace) => {}
+                outcome => return outcome,
+            }
+        }
+        Err(Error::NoSpace)
+    }
+
     /// Refuses what brings new values while this member leads and its disk is full: the room that is left in the log is for deletions
     /// and compaction.
     pub(crate) fn check_disk(&self) -> Result<(), Error> {

@@ -1,7 +1,7 @@
 //! The table that marks cluster traffic for the accept rules. It changes no verdict itself.
 //!
 //! ```text
-//! input:    from a member to one of Skiff's ports
+//! input:    from a member: ICMP, or to one of Skiff's ports
 //!           from a local pod; from any pod to the node's address in its pod range
 //! forward:  from a local pod
 //!           to a local pod from a pod or a member
@@ -96,6 +96,11 @@ fn batch(family: Family, table: &str, traffic: &Traffic) -> Batch {
         batch.add_rule(&name(hook), &[conditions.concat(), Expr::add_to_mark(MARK)].concat());
     };
     let from_member = [Expr::Load(Load::Source, REG_1), Expr::InSet(MEMBERS.into(), REG_1)];
+    if !traffic.members.is_empty() {
+        // Path MTU discovery needs it, and the probes that tell a dead node from a blocked path.
+        let icmp = if family == Family::Ipv4 { libc::IPPROTO_ICMP } else { libc::IPPROTO_ICMPV6 };
+        mark(Hook::Input, &[&[Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![icmp as u8])], &from_member]);
+    }
     for (protocol, port) in &traffic.ports {
         let protocol = [Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![protocol.number()])];
         let port = [Expr::Load(Load::DestinationPort, REG_1), Expr::Equal(REG_1, port.to_be_bytes().to_vec())];

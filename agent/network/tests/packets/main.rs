@@ -6,6 +6,7 @@ mod many;
 mod nodes;
 mod policies;
 mod relayed;
+mod repairs;
 mod sctp;
 mod wires;
 

@@ -116,6 +116,10 @@ pub fn used_by(namespace: &str, pod: &Value) -> Vec<Object> {
 pub struct PodGraphCache(Followed<PodGraph>);
 
 impl PodGraphCache {
+    pub fn is_synced(&self) -> bool {
+        self.0.is_synced()
+    }
+
     pub async fn follow(self, store: Objects) {
         self.0.follow(store, keys::prefix_of("", "pods")).await;
     }

@@ -36,6 +36,10 @@ pub struct PolicyCache {
 }
 
 impl PolicyCache {
+    pub fn is_synced(&self) -> bool {
+        self.policy.is_synced()
+    }
+
     /// Catches up with every write that was acknowledged before the call, on whichever server; reads nothing.
     pub async fn refresh(&self, store: &Objects) -> Result<(), Status> {
         self.policy.reach(store).await

@@ -65,6 +65,10 @@ impl Default for Definitions {
 }
 
 impl Definitions {
+    pub fn is_synced(&self) -> bool {
+        self.table.is_synced()
+    }
+
     /// Follows the store until it stops, and keeps the registry in step.
     pub async fn follow(self, store: Objects) {
         let prefix = keys::prefix_of(GROUP, RESOURCE);

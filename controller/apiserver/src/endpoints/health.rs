@@ -5,28 +5,60 @@ use crate::http::respond;
 use crate::state::State;
 use axum::response::Response;
 use std::fmt::Write;
+use std::sync::atomic::Ordering;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
-/// The checks behind each path. Alive asks nothing of others; ready needs a leader.
+/// How long a write to the log may block before the check `log` fails.
+const LOG_BLOCKED_MAX: Duration = Duration::from_secs(30);
+
+/// The checks behind each path. Liveness depends on no other server; readiness needs a leader and free space.
 pub fn checks(root: &str) -> &'static [&'static str] {
     match root {
-        "readyz" => &["ping", "log", "informer-sync", "poststarthook/rbac/bootstrap-roles", "shutdown", "store"],
+        "readyz" => {
+            &["ping", "log", "informer-sync", "poststarthook/rbac/bootstrap-roles", "shutdown", "store", "store-space"]
+        }
         _ => &["ping", "log", "etcd", "poststarthook/rbac/bootstrap-roles"],
     }
 }
 
 fn passes(state: &State, check: &str) -> Result<(), String> {
+    let store = state.store.store();
+    let unless = |is_healthy: bool, reason: &str| if is_healthy { Ok(()) } else { Err(reason.to_owned()) };
     match check {
-        // A leader is known: writes can be done somewhere.
-        "store" => match state.store.store().leadership().borrow().leader {
-            Some(_) => Ok(()),
-            None => Err("the store has no leader".into()),
-        },
-        "poststarthook/rbac/bootstrap-roles" => match state.ready.load(std::sync::atomic::Ordering::Acquire) {
-            true => Ok(()),
-            false => Err("the default roles are not there yet".into()),
-        },
-        _ => Ok(()),
+        // The response itself is the result.
+        "ping" => Ok(()),
+        "log" => unless(log_blocked_for() < LOG_BLOCKED_MAX, "writes to the log are blocked"),
+        "etcd" => store.failure().borrow().as_ref().map_or(Ok(()), |why| Err(format!("the store has stopped: {why}"))),
+        "informer-sync" => unless(
+            state.policy.is_synced()
+                && state.pods.is_synced()
+                && state.webhooks.is_synced()
+                && state.definitions.is_synced(),
+            "the caches of roles, pods, webhooks and CRDs are not loaded yet",
+        ),
+        "poststarthook/rbac/bootstrap-roles" => {
+            unless(state.ready.load(Ordering::Acquire), "the default roles are not there yet")
+        }
+        "shutdown" => unless(!*store.stopped().borrow(), "the server is shutting down"),
+        "store" => unless(store.leadership().borrow().leader.is_some(), "the store has no leader"),
+        "store-space" => store.lack_of_space().map_or(Ok(()), |why| Err(why.to_owned())),
+        _ => Err("there is no such check".into()),
     }
+}
+
+/// How long the oldest attempt to lock the log's stream has waited. A writer holds that lock while its pipe is full.
+fn log_blocked_for() -> Duration {
+    static WAITING_SINCE: Mutex<Option<Instant>> = Mutex::new(None);
+    let waiting = || WAITING_SINCE.lock().unwrap_or_else(PoisonError::into_inner);
+    let since = *waiting().get_or_insert_with(|| {
+        tokio::task::spawn_blocking(move || {
+            drop(std::io::stderr().lock());
+            *waiting() = None;
+        });
+        Instant::now()
+    });
+    since.elapsed()
 }
 
 pub fn answer(state: &State, asked: &Asked<'_>, root: &str, below: &str) -> Response {

@@ -88,6 +88,11 @@ impl<I: Index> Followed<I> {
         look(&kept.index, kept.revision)
     }
 
+    /// Whether the objects have been loaded once.
+    pub fn is_synced(&self) -> bool {
+        self.inner.loads.load(Ordering::Relaxed) > 0 && *self.inner.reached.borrow() > 0
+    }
+
     /// Tells of each revision that was taken in.
     pub fn reached(&self) -> watch::Receiver<Revision> {
         self.inner.reached.subscribe()

@@ -108,6 +108,8 @@ pub struct Objects {
     store: Store,
     sealing: Sealing,
     kinds: Kinds,
+    /// Its transactions are steps of a deletion, which a full store accepts.
+    is_deleting: bool,
 }
 
 /// Nothing is sealed.
@@ -119,7 +121,16 @@ impl From<Store> for Objects {
 
 impl Objects {
     pub fn new(store: Store, sealing: Sealing) -> Objects {
-        Objects { store, sealing, kinds: Kinds::default() }
+        Objects { store, sealing, kinds: Kinds::default(), is_deleting: false }
+    }
+
+    /// A handle for the writes that a deletion needs (see [`Store::txn_for_deletion`]).
+    pub fn for_deletion(&self) -> Objects {
+        Objects { is_deleting: true, ..self.clone() }
+    }
+
+    async fn submit(&self, txn: Txn) -> Result<TxnResponse, skiff_store::Error> {
+        if self.is_deleting { self.store.txn_for_deletion(txn).await } else { self.store.txn(txn).await }
     }
 
     /// For what concerns no value: members, leadership, how far it is.
@@ -194,8 +205,8 @@ impl Objects {
         });
         let mut done = match (concerned, &self.sealing.plan) {
             (Some(key), Some(following)) => self.txn_by_plan(txn, key, following.clone()).await?,
-            (Some(_), None) => self.store.txn(self.sealed(txn)?).await?,
-            (None, _) => self.store.txn(txn).await?,
+            (Some(_), None) => self.submit(self.sealed(txn)?).await?,
+            (None, _) => self.submit(txn).await?,
         };
         for response in &mut done.responses {
             if let OpResponse::Range(found) = response {
@@ -221,7 +232,7 @@ impl Objects {
                 sealed.compare.push(Compare::mod_revision(following.plan, follows));
                 let plan = RangeRequest { range: KeyRange::key(following.plan), ..Default::default() };
                 sealed.failure.push(Op::Range(plan));
-                let mut done = self.store.txn(sealed).await?;
+                let mut done = self.submit(sealed).await?;
                 if done.succeeded {
                     return Ok(done);
                 }

@@ -3,10 +3,15 @@
 use crate::allocation::Claims;
 use crate::state::State;
 use crate::storage::encode::Stored;
+use crate::storage::objects::Error;
+use crate::storage::read::Fresh;
 use crate::storage::refusal::store_status;
 use bytes::Bytes;
 use skiff_api::status::Status;
 use skiff_store::{Compare, Op, Revision, Term, Txn};
+
+/// How much a terminating object may grow while the store is full: enough for a timestamp, finalizers and conditions.
+const DELETION_GROWTH_BYTES_MAX: usize = 4096;
 
 /// How a write ended.
 #[derive(Debug)]
@@ -60,9 +65,27 @@ pub async fn commit(state: &State, write: Write) -> Result<Committed, Status> {
     }
     success.extend(write.claims.release.iter().map(|key| Op::delete(key.clone().into_bytes())));
     let txn = Txn { compare, success, failure: Vec::new(), fence: write.fence };
-    let response = state.store.txn(txn).await.map_err(store_status)?;
+    let response = match state.store.txn(txn.clone()).await {
+        Err(Error::Store(skiff_store::Error::NoSpace))
+            if is_deletion(state, &write.key, write.value.as_ref()).await? =>
+        {
+            state.store.for_deletion().txn(txn).await
+        }
+        response => response,
+    };
+    let response = response.map_err(store_status)?;
     if !response.succeeded {
         return Ok(Committed::Raced);
     }
     Ok(Committed::Done(Stored { bytes: write.value.unwrap_or_default(), revision: response.revision }))
+}
+
+/// Whether a write removes an object, marks it for deletion, or updates a terminating one, as the removal of a finalizer does.
+async fn is_deletion(state: &State, key: &str, value: Option<&Bytes>) -> Result<bool, Status> {
+    let Some(value) = value else { return Ok(true) };
+    if !skiff_api::meta::is_being_deleted(&Stored { bytes: value.clone(), revision: 0 }.decode()) {
+        return Ok(false);
+    }
+    let stored = state.read_key(key, Fresh::Linearizable).await?;
+    Ok(stored.is_none_or(|stored| value.len() <= stored.bytes.len() + DELETION_GROWTH_BYTES_MAX))
 }

@@ -50,6 +50,10 @@ impl Index for Table {
 pub struct Webhooks(Followed<Table>);
 
 impl Webhooks {
+    pub fn is_synced(&self) -> bool {
+        self.0.is_synced()
+    }
+
     /// Follows the store until it stops.
     pub async fn follow(self, store: Objects) {
         self.0.follow(store, format!("{}admissionregistration.k8s.io/", keys::ROOT)).await;

@@ -1,0 +1,49 @@
+//! Checks that the kernel supports the pod network, by building one in a throwaway network namespace.
+
+use std::net::IpAddr;
+
+use anyhow::{Context as _, Result, ensure};
+use skiff_netlink::netns;
+use skiff_netlink::route::{Address, End, Rt};
+
+use crate::config::{Config, Overlay, Ranges};
+use crate::network::Network;
+use crate::peers;
+
+/// Creates a veth pair, Skiff's nftables rules and a VXLAN device. Needs root, and changes nothing on the host.
+///
+/// # Errors
+/// The first feature that is missing, with the kernel module that provides it.
+pub fn kernel_support() -> Result<()> {
+    netns::inside_file(&netns::create()?, || {
+        let (mut rt, node_ip) = (Rt::open()?, IpAddr::from([192, 0, 2, 1]));
+        let [one, other] = ["one", "other"].map(|name| End { name, mac: None, namespace: None });
+        rt.add_veth(one, other, 1500, "").context("pods need veth devices (modprobe veth)")?;
+        let index = rt.link("one")?.context("the new veth device vanished")?.index;
+        rt.add_address(Address { index, ip: node_ip, prefix: 24, scope: libc::RT_SCOPE_UNIVERSE })?;
+        rt.set_up(index)?;
+        let ranges = Ranges {
+            pods: "10.42.0.0/24".parse()?,
+            cluster: "10.42.0.0/16".parse()?,
+            services: "10.43.0.0/16".parse()?,
+        };
+        let config = Config {
+            node: "preflight".into(),
+            ranges: vec![ranges],
+            node_ips: vec![node_ip],
+            mtu: None,
+            dns_ip: None,
+            state_dir: "/nonexistent".into(),
+            overlay: Overlay::Vxlan,
+            further: Vec::new(),
+            plugins: false,
+        };
+        let has_nftables = skiff_netlink::nft::Nft::open_if_there()?.is_some();
+        ensure!(has_nftables, "NetworkPolicies and masquerading need nftables (modprobe nf_tables)");
+        Network::start(config.clone())
+            .context("Services need the modules nft_nat, nft_masq, nft_fib, nft_numgen and nft_reject")?;
+        peers::tunnel_device(&mut rt, &config, 1450)
+            .context("nodes in different subnets need VXLAN (modprobe vxlan)")?;
+        Ok(())
+    })?
+}
