@@ -221,7 +221,9 @@ impl Store {
         if self.shared().disk_full.load(Ordering::Acquire) {
             return Some("the store's disk is full: free space on it");
         }
-        self.shared().look().is_full().then_some("the store has reached its quota: delete objects")
+        let (machine, quota) = (self.shared().look(), self.limits().quota_bytes);
+        (machine.is_full() || quota > 0 && machine.kv.size() > quota)
+            .then_some("the store has reached its quota: delete objects")
     }
 
     /// Like [`Store::txn`], for the small puts that a deletion needs: a deletion timestamp, the removal of a finalizer. They are accepted although

@@ -35,6 +35,8 @@ pub struct Traffic {
     pub members: BTreeSet<IpAddr>,
     /// Open to members.
     pub ports: BTreeSet<(Protocol, u16)>,
+    /// The kernel removes the table when this process exits.
+    pub is_temporary: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,7 +70,9 @@ pub fn write(nft: &mut Nft, table: &str, traffic: &Traffic) -> Result<()> {
         if traffic.families().contains(&family) {
             nft.commit(&format!("the nftables table {table}"), batch(family, table, traffic))?;
         } else if nft.has_table(family, table)? {
-            nft.drop_table(family, table)?;
+            let mut batch = Batch::new(family, table);
+            batch.delete_table();
+            nft.commit(&format!("the nftables table {table}"), batch)?;
         }
     }
     Ok(())
@@ -80,9 +84,10 @@ pub fn remove(nft: &mut Nft, table: &str) -> Result<()> {
 
 fn batch(family: Family, table: &str, traffic: &Traffic) -> Batch {
     let mut batch = Batch::new(family, table);
-    batch.add_table();
+    let add_table = if traffic.is_temporary { Batch::add_table_of_socket } else { Batch::add_table };
+    add_table(&mut batch);
     batch.delete_table();
-    batch.add_table();
+    add_table(&mut batch);
     batch.add_map(&layout::set(MEMBERS, &[family.address()]));
     let members = traffic.members.iter().filter(|ip| family.has(**ip));
     batch.add_elements(MEMBERS, &members.map(|ip| (octets(*ip), Data::None)).collect::<Vec<_>>());

@@ -20,6 +20,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use skiff_netlink::Cidr;
 use skiff_netlink::monitor::Monitor;
 use skiff_netlink::nft::Nft;
 
@@ -65,6 +66,7 @@ impl Network {
                     pods: config.ranges.iter().map(pods).collect(),
                     members: nodes.chain(servers.iter().map(SocketAddr::ip)).filter(|ip| !ip.is_loopback()).collect(),
                     ports: tcp.map(|port| (Protocol::Tcp, port)).chain(udp.map(|port| (Protocol::Udp, port))).collect(),
+                    is_temporary: false,
                 })
             });
         })
@@ -78,8 +80,17 @@ pub fn start_for_server(
     members: impl Fn() -> Option<BTreeSet<IpAddr>> + Send + 'static,
 ) -> Result<()> {
     let ports = BTreeSet::from(ports.map(|port| (Protocol::Tcp, port)));
-    let traffic = move || Some(Traffic { pods: Vec::new(), members: members()?, ports: ports.clone() });
+    let traffic = move || Some(Traffic { members: members()?, ports: ports.clone(), ..Traffic::default() });
     std::thread::Builder::new().name("net-firewall".into()).spawn(move || run(SERVER_TABLE, traffic))?;
+    Ok(())
+}
+
+/// Keeps the traffic of a local cluster accepted while this process runs. Its nodes are in `subnet`, behind a veth device whose name begins with `sk`.
+pub fn start_for_uplink(instance: &str, subnet: Cidr) -> Result<()> {
+    let pods = vec![PodTraffic { own: subnet, cluster: vec![subnet], by_device: true }];
+    let (table, traffic) =
+        (format!("{NODE_TABLE}-up-{instance}"), Traffic { pods, is_temporary: true, ..Traffic::default() });
+    std::thread::Builder::new().name("net-firewall".into()).spawn(move || run(&table, || Some(traffic.clone())))?;
     Ok(())
 }
 
@@ -89,7 +100,7 @@ pub fn withdraw() -> Result<()> {
     [NODE_TABLE, SERVER_TABLE].into_iter().try_for_each(|table| marks::remove(&mut nft, table))
 }
 
-fn run(table: &'static str, wanted: impl Fn() -> Option<Traffic>) {
+fn run(table: &str, wanted: impl Fn() -> Option<Traffic>) {
     let (nft, mut monitor) = match Nft::open_if_there().and_then(|nft| Ok((nft, Monitor::nftables()?))) {
         Ok((Some(nft), monitor)) => (nft, monitor),
         // Without nftables nothing can be marked, and a server without root cannot change the firewall.
@@ -122,8 +133,8 @@ fn run(table: &'static str, wanted: impl Fn() -> Option<Traffic>) {
     }
 }
 
-struct Firewall {
-    table: &'static str,
+struct Firewall<'a> {
+    table: &'a str,
     nft: Nft,
     /// The content of the marking table, if it is known. The default means that there is no table.
     marked: Option<Traffic>,
@@ -132,7 +143,7 @@ struct Firewall {
     failure: String,
 }
 
-impl Firewall {
+impl Firewall<'_> {
     fn reconcile(&mut self, traffic: &Traffic) -> Repairs {
         let mut repairs = Repairs::default();
         if let Err(error) = self.apply(traffic, &mut repairs) {

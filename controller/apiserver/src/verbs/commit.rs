@@ -3,6 +3,7 @@
 use crate::allocation::Claims;
 use crate::state::State;
 use crate::storage::encode::Stored;
+use crate::storage::keys;
 use crate::storage::objects::Error;
 use crate::storage::read::Fresh;
 use crate::storage::refusal::store_status;
@@ -10,7 +11,9 @@ use bytes::Bytes;
 use skiff_api::status::Status;
 use skiff_store::{Compare, Op, Revision, Term, Txn};
 
-/// How much a terminating object may grow while the store is full: enough for a timestamp, finalizers and conditions.
+/// A pod stops only after it has left its EndpointSlices, and an agent reports that it is gone only after its earlier status reports were stored.
+const NEEDED_TO_DELETE_PODS: [(&str, &str); 3] = [("", "pods"), ("", "nodes"), ("discovery.k8s.io", "endpointslices")];
+/// How much an object may grow while the store is full: enough for a timestamp, finalizers and conditions.
 const DELETION_GROWTH_BYTES_MAX: usize = 4096;
 
 /// How a write ended.
@@ -80,12 +83,15 @@ pub async fn commit(state: &State, write: Write) -> Result<Committed, Status> {
     Ok(Committed::Done(Stored { bytes: write.value.unwrap_or_default(), revision: response.revision }))
 }
 
-/// Whether a write removes an object, marks it for deletion, or updates a terminating one, as the removal of a finalizer does.
+/// Whether a deletion may depend on this write: it removes an object, marks one for deletion, updates a terminating one (as the removal of a finalizer
+/// does), or updates one of [`NEEDED_TO_DELETE_PODS`].
 async fn is_deletion(state: &State, key: &str, value: Option<&Bytes>) -> Result<bool, Status> {
     let Some(value) = value else { return Ok(true) };
-    if !skiff_api::meta::is_being_deleted(&Stored { bytes: value.clone(), revision: 0 }.decode()) {
+    let is_needed =
+        NEEDED_TO_DELETE_PODS.iter().any(|(group, plural)| key.starts_with(&keys::prefix_of(group, plural)));
+    if !is_needed && !skiff_api::meta::is_being_deleted(&Stored { bytes: value.clone(), revision: 0 }.decode()) {
         return Ok(false);
     }
     let stored = state.read_key(key, Fresh::Linearizable).await?;
-    Ok(stored.is_none_or(|stored| value.len() <= stored.bytes.len() + DELETION_GROWTH_BYTES_MAX))
+    Ok(stored.is_some_and(|stored| value.len() <= stored.bytes.len() + DELETION_GROWTH_BYTES_MAX))
 }
