@@ -20,7 +20,7 @@ use crate::streams::logs::last_words;
 impl Actor {
     /// Folds the runtime's state into what is known: exits, and the loss of the whole sandbox.
     pub(super) async fn observe(&mut self) {
-        let Some(made) = self.made.clone() else { return };
+        let Some(made) = self.made.clone() else { return self.end_without_sandbox().await };
         let state = made.state();
         let running: Vec<(String, u32)> = self
             .observed
@@ -71,6 +71,25 @@ impl Actor {
         if state.fenced && self.observed.end.is_none() {
             let message = "The node lost its lease on the pod, which may run elsewhere by now".into();
             self.observed.end = Some(End { failed: true, reason: "NodeLost".into(), message });
+        }
+    }
+
+    /// Containers that the record lists as running have ended if the sandbox is gone, as after a power cut.
+    /// A deleted pod gets no new sandbox that could show it, and would wait for their exit forever.
+    async fn end_without_sandbox(&mut self) {
+        let running = self.observed.containers.iter().filter(|(_, seen)| matches!(seen.stage, Stage::Running { .. }));
+        for (name, seen) in running.map(|(name, seen)| (name.clone(), seen.clone())).collect::<Vec<_>>() {
+            let Stage::Running { started_ms, .. } = seen.stage else { continue };
+            let exit = Exit {
+                id: container_id(&name, seen.attempt),
+                code: 137,
+                reason: "ContainerStatusUnknown".into(),
+                message: "The container ended together with the pod's helper process".into(),
+                started_ms,
+                finished_ms: now_ms(),
+                ..Exit::default()
+            };
+            self.ended(&name, exit).await;
         }
     }
 
