@@ -24,10 +24,13 @@ pub mod server;
 mod transfer;
 pub mod workload;
 
+use anyhow::Context as _;
+
 /// Runs the command line; the exit code says how it went.
 pub fn run() -> std::process::ExitCode {
     skiff_identity::install_crypto();
-    match cli::run() {
+    let restart = |code| process::restart_if_requested().context("restarting").map(|()| code);
+    match cli::run().and_then(restart) {
         Ok(code) => code,
         Err(error) => {
             eprintln!("skiff: {error:#}");

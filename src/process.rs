@@ -1,4 +1,10 @@
-//! What a process of this binary begins with: the threads that it works with, and where its messages go.
+//! What a process of this binary begins with: the threads that it works with, where its messages go, and how it runs itself again.
+
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// How many turns of tasks a busy thread takes before it looks whether something has come over the network. Tokio's own 61 is for short turns: beside a client that lists
 /// everything, all the time, a request lay unseen for longer than its answer takes.
@@ -73,11 +79,56 @@ fn set_priority(nice: i32) {
     }
 }
 
+/// A command for the running binary, also after its file was replaced or removed.
+pub fn own_command() -> std::process::Command {
+    const RUNNING: &str = "/proc/self/exe";
+    let identity = |path: &Path| std::fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+    // By its path where possible, because that gives the process its name.
+    let installed = std::env::current_exe().ok().filter(|path| identity(path) == identity(Path::new(RUNNING)));
+    let is_replaced = installed.is_none();
+    let mut command = std::process::Command::new(installed.unwrap_or_else(|| PathBuf::from(RUNNING)));
+    if is_replaced {
+        command.arg0(std::env::args_os().next().unwrap_or_else(|| "skiff".into()));
+    }
+    command
+}
+
+static IS_RESTART_REQUESTED: AtomicBool = AtomicBool::new(false);
+
+/// Makes this process run its command line again, with the same pid, when the command has finished.
+pub fn request_restart() {
+    IS_RESTART_REQUESTED.store(true, Ordering::Relaxed);
+}
+
+/// Carries out [`request_restart`], and then returns only on failure.
+pub fn restart_if_requested() -> std::io::Result<()> {
+    match IS_RESTART_REQUESTED.load(Ordering::Relaxed) {
+        true => Err(own_command().args(std::env::args_os().skip(1)).exec()),
+        false => Ok(()),
+    }
+}
+
+/// A task that reaps the children from before a restart, whose handles are gone. Call it before any child is started.
+pub fn reap_inherited_children() -> std::io::Result<impl Future<Output = ()>> {
+    let listed =
+        std::fs::read_to_string(format!("/proc/self/task/{}/children", std::process::id())).unwrap_or_default();
+    let mut children: Vec<_> = listed.split_whitespace().flat_map(str::parse).map(nix::unistd::Pid::from_raw).collect();
+    let mut exits = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::child())?;
+    Ok(async move {
+        loop {
+            children.retain(|child| waitpid(*child, Some(WaitPidFlag::WNOHANG)) == Ok(WaitStatus::StillAlive));
+            if children.is_empty() || exits.recv().await.is_none() {
+                return;
+            }
+        }
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::sync::Arc;
-    use std::sync::atomic::{AtomicU64, Ordering};
+    use std::sync::atomic::AtomicU64;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     /// Comes to its next turn at once, as a task that has more to do. (After `yield_now` tokio looks at the network by itself.)

@@ -17,8 +17,7 @@ pub const BOOTSTRAP_TOKENS: (&str, &str) = ("--bootstrap-token", "SKIFF_BOOTSTRA
 /// The program could not be run again.
 pub fn leave_the_arguments() -> std::io::Result<()> {
     let Some((arguments, secrets)) = apart(std::env::args_os().skip(1)) else { return Ok(()) };
-    let mut again = std::process::Command::new(std::env::current_exe()?);
-    Err(again.args(arguments).envs(secrets).exec())
+    Err(crate::process::own_command().args(arguments).envs(secrets).exec())
 }
 
 /// Forgets the secrets in the environment; what they were is in the options by now. Call it while there is one thread.

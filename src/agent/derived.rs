@@ -1,14 +1,11 @@
-//! What the node's names, service rules, isolated pods, Ingresses and routes should be, as it follows from the tables.
+//! What the node's service rules, isolated pods and routes should be, as it follows from the tables.
 //!
 //! It is kept, not made anew: what differs between the tables that were taken in last and the newest says which services and nodes to look at, so that a
 //! change costs what it concerns. Nothing here remembers what happened: whatever came between, the same tables lead to the same.
 
-use super::ingress;
 use super::isolation::{Traits, isolation};
 use super::tables::Tables;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use skiff_dns::Zone;
-use skiff_ingress::Table;
 use skiff_manager::supervise;
 use skiff_network::policies::state::{Isolation, Member, Policies};
 use skiff_network::{Cidr, Peer, Protected, ServiceState, rules};
@@ -26,13 +23,9 @@ pub struct Derived {
     servers: Vec<IpAddr>,
     /// What no service may take over: the cluster's ranges, its nodes and its servers.
     protected: Protected,
-    pub zone: Zone,
     pub rules: ServiceState,
     /// By Service: the addresses for which this node answers on its segment.
     pub announced: BTreeMap<Key, Vec<IpAddr>>,
-    pub health: super::health::Wanted,
-    /// What is served to the outside.
-    pub ingress: Table,
     /// What holds for the pods of this node.
     pub policies: Policies,
     /// The other nodes.
@@ -66,19 +59,16 @@ impl Place {
 }
 
 impl Derived {
-    /// Of no tables yet. `zone`: one without services. `ranges`: the cluster's.
-    pub fn new(node: String, zone: Zone, ranges: Vec<Cidr>) -> Derived {
+    /// Of no tables yet. `ranges`: the cluster's.
+    pub fn new(node: String, ranges: Vec<Cidr>) -> Derived {
         Derived {
             here: rules::Here { node, zone: None },
             announced: BTreeMap::new(),
-            health: BTreeMap::new(),
             taken: Tables::default(),
             nodes: BTreeMap::new(),
             servers: Vec::new(),
             protected: Protected { ranges, ..Protected::default() },
-            zone,
             rules: ServiceState::default(),
-            ingress: Table::default(),
             policies: Policies::default(),
             peers: Arc::default(),
         }
@@ -102,9 +92,6 @@ impl Derived {
             // One that cannot be read must not keep the others from theirs.
             let _ = supervise::caught("service", &format!("{}/{}", key.0, key.1), || self.follow_service(key, now));
         }
-        let _ = supervise::caught("ingresses", &self.here.node, || {
-            ingress::follow(&mut self.ingress, &self.taken, now, &services, &self.here.node);
-        });
         self.taken = now.clone();
     }
 
@@ -113,15 +100,10 @@ impl Derived {
         let (service, slices) = (now.desired.services.get(key), now.slices_of(key));
         let ports = service.map(|service| rules::ports(service, &slices, &self.here, &self.protected));
         self.rules.set(namespace, name, ports.unwrap_or_default());
-        match service.and_then(|service| rules::health(service, &slices, &self.here)) {
-            Some(check) => self.health.insert(key.clone(), check),
-            None => self.health.remove(key),
-        };
         match service.filter(|service| skiff_api::ingress::announcer(service) == Some(&self.here.node)) {
             Some(service) => self.announced.insert(key.clone(), rules::announceable(service, &self.protected)),
             None => self.announced.remove(key),
         };
-        self.zone.set(namespace, name, service.map(|service| &**service), &slices);
     }
 
     fn follow_policies(&mut self, now: &Tables) {
@@ -141,12 +123,16 @@ impl Derived {
         let mut known: BTreeMap<(&str, Traits), Isolation> = BTreeMap::new();
         for pod in touched {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-            let decided = supervise::caught("pod", &uid(pod), || {
-                let traits = Traits::of(pod)?;
-                let same = known.entry((namespace, traits.clone()));
-                let policies = now.policies.namespace(namespace).map(|policy| &**policy);
-                Some(same.or_insert_with(|| isolation(&traits, policies)).clone())
-            });
+            let decided = supervise::caught(
+                "pod",
+                &format!("{namespace}/{}", pod.metadata.name.as_deref().unwrap_or_default()),
+                || {
+                    let traits = Traits::of(pod)?;
+                    let same = known.entry((namespace, traits.clone()));
+                    let policies = now.policies.namespace(namespace).map(|policy| &**policy);
+                    Some(same.or_insert_with(|| isolation(&traits, policies)).clone())
+                },
+            );
             // Of one that nothing can be said of, nothing passes.
             self.policies.set_pod(uid(pod), decided.ok().flatten());
         }
@@ -194,6 +180,7 @@ fn members(part: Option<&Arc<Vec<String>>>) -> BTreeSet<Member> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::agent::dataplane::{Served, Update};
     use serde_json::{Value, json};
     use skiff_api::ingress::PORTS;
     use skiff_proto::fleet::Object;
@@ -209,8 +196,7 @@ mod tests {
     }
 
     fn empty() -> Derived {
-        let zone = Zone::new("cluster.local", Some(IpAddr::from([10, 43, 0, 10])));
-        Derived::new("n0".into(), zone, vec!["10.42.0.0/15".parse().unwrap()])
+        Derived::new("n0".into(), vec!["10.42.0.0/15".parse().unwrap()])
     }
 
     /// Numbers that look random, and are the same each time.
@@ -298,6 +284,9 @@ mod tests {
         for seed in 0..12 {
             let mut dice = dice(seed);
             let (mut tables, mut kept, mut servers) = (Tables::default(), empty(), Vec::new());
+            // The data plane process follows by deltas.
+            let served = || Served::new("n0".into(), "cluster.local", IpAddr::from([10, 43, 0, 10]));
+            let (mut fed, mut sent) = (served(), None);
             let mut there: BTreeMap<(&str, &str, String), Value> = BTreeMap::new();
             for step in 0..100 {
                 let mut news = Vec::new();
@@ -333,8 +322,10 @@ mod tests {
                 assert_eq!(kept.rules, anew.rules, "{at}");
                 assert_eq!(kept.peers, anew.peers, "{at}");
                 assert_eq!(kept.policies, anew.policies, "{at}");
-                assert_eq!(kept.ingress, anew.ingress, "{at}");
-                assert!(kept.zone == anew.zone, "{at}: {:#?}\n{:#?}", kept.zone, anew.zone);
+                fed.apply(&Update::between(sent.replace(tables.clone()).as_ref(), &tables, "n0"));
+                let mut direct = served();
+                direct.apply(&Update { objects: all, is_snapshot: true });
+                assert_eq!((&fed.ingress, &fed.zone), (&direct.ingress, &direct.zone), "{at}");
             }
         }
     }

@@ -12,13 +12,20 @@ use std::time::{Duration, Instant};
 
 /// How long a joining machine waits for a server that does not answer yet.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// The same when no server responds at a port other than the default, which is more likely a mistake than a server that is starting.
+const PATIENCE_AT_OTHER_PORT: Duration = Duration::from_secs(3);
+/// A wait is logged when it lasts longer than this.
+const QUIET_FOR: Duration = Duration::from_secs(1);
 
 /// What an enrolled node keeps.
 #[derive(Clone, Debug)]
 pub struct Enrolled {
     pub ca: String,
     pub own: Pair,
+    /// The addresses that the servers advertise; never empty.
     pub servers: Vec<String>,
+    /// `host:port` from `--server`, which may be a NAT gateway or a load balancer.
+    pub given: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -26,24 +33,33 @@ struct Known {
     servers: Vec<String>,
 }
 
-/// Asks a server to take this machine in.
+/// Requests that a server admits this machine. `addr` is the value of `--server` or `--join`.
 pub async fn join(addr: &str, token: &Token, request: pb::JoinRequest) -> anyhow::Result<pb::JoinAnswer> {
-    let begun = Instant::now();
+    let (addr, begun, mut is_logged) = (&wire::server_address(addr)?, Instant::now(), false);
+    let is_default_port = addr.ends_with(&format!(":{}", wire::DEFAULT_PORT));
     loop {
         let channel = wire::with_tls(addr, skiff_identity::joining_client(&token.ca_hash)?, wire::WATCHFUL)?;
-        match wire::client(channel).join(request.clone()).await {
+        let status = match wire::client(channel).join(request.clone()).await {
             Ok(answer) => return Ok(answer.into_inner()),
-            Err(status) => {
-                let error = wire::explain(addr, &status);
-                let hopeless = status.code() == tonic::Code::FailedPrecondition
-                    || format!("{error:#}").contains("another cluster");
-                if hopeless || begun.elapsed() > PATIENCE {
-                    return Err(error);
-                }
-                tracing::debug!("joining: {error:#}; trying again");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
+            Err(status) => status,
+        };
+        let error = wire::explain(addr, &status);
+        if status.code() == tonic::Code::FailedPrecondition || format!("{error:#}").contains("another cluster") {
+            return Err(error);
         }
+        let is_server = std::error::Error::source(&status).is_none() && status.code() == tonic::Code::Unavailable;
+        let patience = if is_server || is_default_port { PATIENCE } else { PATIENCE_AT_OTHER_PORT };
+        if begun.elapsed() > patience {
+            let hint = format!(
+                "no Skiff server responds at {addr}; check the address, the port ({} by default) and firewalls",
+                wire::DEFAULT_PORT
+            );
+            return Err(if is_server { error } else { anyhow::anyhow!("{hint}: {}", error.root_cause()) });
+        }
+        if patience == PATIENCE && begun.elapsed() > QUIET_FOR && !std::mem::replace(&mut is_logged, true) {
+            tracing::warn!("cannot join yet, retrying for {} s: {error:#}", PATIENCE.as_secs());
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
@@ -51,6 +67,7 @@ pub async fn join(addr: &str, token: &Token, request: pb::JoinRequest) -> anyhow
 pub async fn enrol(dir: &Path, node: &str, server: &str, token: Option<&str>) -> anyhow::Result<Enrolled> {
     let (ca, certificate, key, known) =
         (dir.join("ca.crt"), dir.join("node.crt"), dir.join("node.key"), dir.join("servers.json"));
+    let given = wire::server_address(server).context("--server");
     let token: Option<Token> = token.map(str::parse).transpose()?;
     if let Some(own) = wire::read_pair(&certificate, &key)? {
         let ca = std::fs::read_to_string(&ca).with_context(|| format!("reading {}", ca.display()))?;
@@ -63,13 +80,20 @@ pub async fn enrol(dir: &Path, node: &str, server: &str, token: Option<&str>) ->
             );
         }
         let servers = std::fs::read(&known).ok().and_then(|k| serde_json::from_slice::<Known>(&k).ok());
-        let mut servers = servers.map(|k| k.servers).unwrap_or_default();
-        if !servers.iter().any(|s| s == server) {
-            servers.push(server.to_owned());
-        }
+        let servers = servers.map(|k| k.servers).unwrap_or_default();
+        // A mistyped flag does not keep a node down that knows its servers.
+        let given = given.or_else(|error| match servers.first() {
+            Some(known) => {
+                tracing::warn!("{error:#}; using the known servers");
+                Ok(known.clone())
+            }
+            None => Err(error),
+        })?;
+        let servers = if servers.is_empty() { vec![given.clone()] } else { servers };
         // Also one that is due, or over: it is renewed by the key as soon as a server answers. A token that has expired meanwhile must not keep the agent from its start.
-        return Ok(Enrolled { ca, own, servers });
+        return Ok(Enrolled { ca, own, servers, given });
     }
+    let given = given?;
     let token = token.context("this machine is not part of a cluster yet: give --token (from `skiff token create`)")?;
     let old_key = std::fs::read_to_string(&key).ok();
     let (key_pem, signing_request) = skiff_identity::request(old_key.as_deref())?;
@@ -82,10 +106,10 @@ pub async fn enrol(dir: &Path, node: &str, server: &str, token: Option<&str>) ->
     write(&certificate, &answer.certificate)?;
     let mut servers = answer.servers;
     if servers.is_empty() {
-        servers.push(server.to_owned());
+        servers.push(given.clone());
     }
     remember_servers(dir, &servers)?;
-    Ok(Enrolled { ca: answer.ca, own: Pair { certificate: answer.certificate, key: key_pem }, servers })
+    Ok(Enrolled { ca: answer.ca, own: Pair { certificate: answer.certificate, key: key_pem }, servers, given })
 }
 
 /// A new certificate for the key that this node has. The key is what counts: a server gives one to whoever can sign with the key that the Node names, also when the old

@@ -219,19 +219,25 @@ pub fn address_towards(server: &str) -> anyhow::Result<IpAddr> {
     found.with_context(|| format!("finding the address towards {server}: no route leads there; give --node-ip"))
 }
 
-/// The node's addresses: those that were `given`, or that towards the server.
-pub fn addresses(given: &[IpAddr], server: &str) -> anyhow::Result<Vec<IpAddr>> {
+/// The node's addresses: those that were `given`, or the one towards the first of `servers` that has a route.
+pub fn addresses(given: &[IpAddr], servers: &[String]) -> anyhow::Result<Vec<IpAddr>> {
     match given {
-        [] => Ok(vec![address_towards(server)?]),
+        [] => {
+            let mut found = servers.iter().map(|server| address_towards(server));
+            let first = found.next().context("no server is known")?;
+            Ok(vec![first.or_else(|error| found.find_map(Result::ok).ok_or(error))?])
+        }
         [_] | [IpAddr::V4(_), IpAddr::V6(_)] | [IpAddr::V6(_), IpAddr::V4(_)] => Ok(given.to_vec()),
-        _ => anyhow::bail!("--node-ip names {given:?}: give at most one address of IPv4 and one of IPv6"),
+        _ => anyhow::bail!("--node-ip takes at most one IPv4 and one IPv6 address"),
     }
 }
 
 /// One agent a directory: a second one would fight over the pods.
 pub fn lock(dir: &Path) -> anyhow::Result<nix::fcntl::Flock<File>> {
     let path = dir.join("lock");
-    let file = File::create(&path).with_context(|| format!("making {}", path.display()))?;
+    // Not truncated: the data plane process takes a truncation for the start of an agent of version 0.1.
+    let file = File::options().create(true).append(true).open(&path);
+    let file = file.with_context(|| format!("opening {}", path.display()))?;
     nix::fcntl::Flock::lock(file, nix::fcntl::FlockArg::LockExclusiveNonblock)
         .map_err(|_| anyhow::anyhow!("another agent runs with the data directory {}", dir.display()))
 }

@@ -3,28 +3,26 @@
 //! ```text
 //!   link (one state stream to a server)  ->  tables  ->  pods      (what runs)
 //!                                              |----->  network   (routes, service rules, policies)
-//!                                              |----->  dns       (names)
-//!                                              \----->  ingress   (what is served to the outside)
+//!                                              \----->  dataplane (DNS and Ingress, in a process of their own)
 //!   pods' reports -> link -> server           rules in force -> beats -> every server
 //! ```
 //!
-//! The pods outlive this process: a restarted agent finds them from the kernel and their records, before any server answers.
+//! The pods and the data plane process outlive this one: a restarted agent adopts them before any server responds.
 
+pub mod address;
 pub mod checkup;
+pub mod dataplane;
 mod derived;
 mod devices;
 mod encryption;
 pub mod enrol;
-mod health;
 mod images;
-mod ingress;
 mod isolation;
 mod kubelet;
 mod link;
 mod machine;
 mod mirror;
 mod names;
-mod outside;
 mod peers;
 mod plugins;
 mod probes;
@@ -42,6 +40,8 @@ mod wiring;
 
 use crate::registries::PullArgs;
 use anyhow::Context as _;
+use dataplane::DataPlane;
+use futures_util::FutureExt as _;
 use serde_json::Value;
 use skiff_ingress::Ports;
 use skiff_manager::supervise;
@@ -51,7 +51,6 @@ use skiff_runtime::{Runtime, RuntimeConfig};
 use skiff_volumes::Mounts;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
@@ -111,13 +110,13 @@ fn answer(
     options: &Options,
     about: (Directory, Value),
     link: &link::Link,
-    outside: &outside::Outside,
+    dataplane: &DataPlane,
     checkup: axum::Router,
     mounts: Arc<Mounts>,
 ) {
-    let (silenced, counted) = (link.clone(), outside.clone());
+    let (silenced, counted) = (link.clone(), dataplane.clone());
     let silencing = Arc::new(move |how_long| silenced.fall_silent(how_long));
-    let counting = Arc::new(move || counted.answered());
+    let counting = Arc::new(move || counted.clone().responses().boxed());
     let about = (about.0, about.1, Some(mounts.clone()));
     let answers = kubelet::Kubelet::new(&options.node, &options.data_dir, about, silencing, counting, checkup);
     let (measured, to) = (answers.clone(), link.clone());
@@ -148,15 +147,18 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     }
     let dir = options.data_dir.join("agent");
     skiff_runtime::private::dir(&dir).with_context(|| format!("making {}", dir.display()))?;
+    tokio::spawn(crate::process::reap_inherited_children()?);
     let _only_one = machine::lock(&dir)?;
     let enrolled = enrol::enrol(&dir, &options.node, &options.server, options.token.as_deref()).await?;
-    let node_ips = machine::addresses(&options.network.node_ip, &enrolled.servers[0])?;
+    let servers = [&enrolled.servers[..], std::slice::from_ref(&enrolled.given)].concat();
+    let node_ips = machine::addresses(&options.network.node_ip, &servers)?;
     let runtime = open_runtime(&options, &dir)?;
     let machine = machine::Machine::read(&options, &node_ips, &dir, runtime.huge_pages());
     let token = options.token.as_deref().map(str::parse).transpose()?;
     let link = link::Link::start(dir.clone(), enrolled, machine.clone(), token)?;
     let welcome = link.welcome(&dir).await?;
     let network = wiring::network(&options, &dir, &node_ips, &welcome).await?;
+    let dataplane = DataPlane::start(&options, &welcome, &runtime, &link)?;
     peers::start(runtime.images(), &link, &options.node, (node_ips[0], options.registries.layer_port())).await?;
     let statics = statics::Statics::start(&link, &options.node, options.settings.pod_manifest_path.clone());
     let (reports_in, reports) = mpsc::channel(1024);
@@ -175,25 +177,34 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let config = pods_config(&options, &welcome, &node_ips, machine.allocatable());
     let settings = kubelet::settings(&config, options.settings.max_pods);
     let pods = Pods::start(config, deps, statics.level(), reports_in).await?;
-    let names = names::start(&welcome, &options.network.dns_upstream).await?;
-    let outside = outside::start(options.ingress, options.network.ingress_proxy_protocol_from.clone());
-    let proxy = outside.clone();
-    tokio::spawn(outside.clone().tell(link.clone()));
+    dataplane.started().await;
+    let names = names::Names { server: dataplane.clone() };
     tokio::spawn(statics.clone().report(reports));
     let checkup = checkup::route(&network, &names, &dir);
-    answer(&options, (pods.streams().clone(), settings), &link, &outside, checkup, mounts);
+    answer(&options, (pods.streams().clone(), settings), &link, &dataplane, checkup, mounts);
     encryption::start(&options, &link, &network).await?;
     let routed = probes::start(&options, &link, &network);
     let (following, node, cluster) = (link.clone(), options.node.clone(), welcome.clone());
     let follow = move || {
-        let parts = (network.clone(), names.clone(), outside.clone(), statics.clone());
+        let parts = (network.clone(), dataplane.clone(), statics.clone());
         wiring::follow(following.clone(), parts, node.clone(), cluster.clone(), routed.clone())
     };
     tokio::spawn(supervise::forever("wiring", follow));
     tokio::spawn(images::tell(runtime.images().clone(), link.clone()));
-    tracing::info!(node = options.node, ?node_ips, pod_cidr = welcome.pod_cidr, "this node runs");
-    futures_util::future::select(pin!(machine::wait_for_signal()), pin!(shutdown::serve(&pods, &link))).await;
-    proxy.drain().await;
-    link.goodbye().await;
+    let addresses = node_ips.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    tracing::info!(node = %options.node, node_ips = %addresses, pod_cidr = %welcome.pod_cidr, "this node runs");
+    wait_for_stop(&options, node_ips[0], &pods, &link).await;
     Ok(())
+}
+
+/// Waits for a signal or a new address, and announces the stop to the servers.
+async fn wait_for_stop(options: &Options, node_ip: IpAddr, pods: &Pods, link: &link::Link) {
+    let (given, towards) = (options.network.node_ip.clone(), link.clone());
+    let detect = move || machine::addresses(&given, &towards.addresses()).ok()?.first().copied();
+    tokio::select! {
+        () = machine::wait_for_signal() => {}
+        () = shutdown::serve(pods, link) => {}
+        () = address::changed(node_ip, "--node-ip", detect) => crate::process::request_restart(),
+    }
+    link.goodbye().await;
 }

@@ -26,7 +26,7 @@ pub async fn request(link: &Link, method: &str, path: &str, body: &Value) -> Res
                     break;
                 }
             }
-            Err(error) => why = format!("asking the server at {server}: {error:#}"),
+            Err(error) => why = format!("calling the server at {server}: {error:#}"),
         }
     }
     Err(why)

@@ -44,9 +44,9 @@ impl Cluster for NodeApi {
 
     fn request(&self, method: &'static str, path: String, body: Value) -> BoxFuture<'_, Result<(u16, Value), String>> {
         Box::pin(async move {
-            let (mut kept, mut servers) = (self.kept.lock().await.clone(), self.link.servers());
+            let (mut kept, mut servers) = (self.kept.lock().await.clone(), self.link.servers().into_iter());
             let mut why = "no server is dialled".to_owned();
-            while let Some(channel) = kept.take().or_else(|| self.link.channel(&servers.pop()?).ok()) {
+            while let Some(channel) = kept.take().or_else(|| self.link.channel(&servers.next()?).ok()) {
                 let answer = tokio::time::timeout(ANSWER_MAX, send(channel.clone(), method, &path, &body)).await;
                 match answer.context("waiting for a server").flatten() {
                     Ok(answer) => {

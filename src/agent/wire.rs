@@ -1,15 +1,21 @@
 //! gRPC channels to a server: TLS with the cluster's CA, checked by the role's name, never by the address.
 
 use anyhow::Context as _;
+use futures_util::TryFutureExt as _;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use skiff_identity::{Own, Pair, Trust};
 use skiff_proto::fleet::fleet_client::FleetClient;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpSocket, TcpStream};
 use tonic::transport::{Channel, Endpoint};
+
+pub type TlsStream = tokio_rustls::client::TlsStream<TcpStream>;
+
+/// The port of a server's API unless `--listen` names another.
+pub const DEFAULT_PORT: u16 = 6443;
 
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
@@ -42,28 +48,40 @@ pub fn with_tls(addr: &str, tls: ClientConfig, keep_alive: Duration) -> anyhow::
 pub fn from_address(
     from: Option<Ipv4Addr>,
     addr: &str,
-    mut tls: ClientConfig,
+    tls: ClientConfig,
     keep_alive: Duration,
 ) -> anyhow::Result<Channel> {
-    tls.alpn_protocols = vec![b"h2".to_vec()];
-    let (tls, addr) = (Arc::new(tls), addr.to_owned());
-    let connect = tower::service_fn(move |_: http::Uri| {
-        let (tls, addr) = (tls.clone(), addr.clone());
-        async move {
-            let tcp = match from {
-                None => TcpStream::connect(&addr).await?,
-                Some(from) => {
-                    let to = addr.parse().map_err(std::io::Error::other)?;
-                    let socket = TcpSocket::new_v4()?;
-                    socket.bind(SocketAddr::new(from.into(), 0))?;
-                    socket.connect(to).await?
-                }
-            };
-            tcp.set_nodelay(true)?;
-            let stream = tokio_rustls::TlsConnector::from(tls).connect(skiff_identity::server_name(), tcp).await?;
-            Ok::<_, std::io::Error>(TokioIo::new(stream))
+    let addr: Arc<str> = addr.into();
+    Ok(dialled_by(tls, keep_alive, move |tls| {
+        let addr = addr.clone();
+        async move { dial(from, &addr, tls).await }
+    }))
+}
+
+/// Opens one TLS connection to a server.
+pub async fn dial(from: Option<Ipv4Addr>, addr: &str, tls: Arc<ClientConfig>) -> std::io::Result<TlsStream> {
+    let tcp = match from {
+        None => TcpStream::connect(addr).await?,
+        Some(from) => {
+            let to = addr.parse().map_err(std::io::Error::other)?;
+            let socket = TcpSocket::new_v4()?;
+            socket.bind(SocketAddr::new(from.into(), 0))?;
+            socket.connect(to).await?
         }
-    });
+    };
+    tcp.set_nodelay(true)?;
+    tokio_rustls::TlsConnector::from(tls).connect(skiff_identity::server_name(), tcp).await
+}
+
+/// A channel whose connections `dial` opens.
+pub fn dialled_by<F: Future<Output = std::io::Result<TlsStream>> + Send + 'static>(
+    mut tls: ClientConfig,
+    keep_alive: Duration,
+    dial: impl Fn(Arc<ClientConfig>) -> F + Send + 'static,
+) -> Channel {
+    tls.alpn_protocols = vec![b"h2".to_vec()];
+    let tls = Arc::new(tls);
+    let connect = tower::service_fn(move |_: http::Uri| dial(tls.clone()).map_ok(TokioIo::new));
     let endpoint = Endpoint::from_static("http://server.skiff.internal")
         .connect_timeout(keep_alive.max(Duration::from_secs(2)))
         .http2_keep_alive_interval(keep_alive)
@@ -71,22 +89,45 @@ pub fn from_address(
         .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    Ok(endpoint.connect_with_connector_lazy(connect))
+    endpoint.connect_with_connector_lazy(connect)
 }
 
 pub fn client(channel: Channel) -> FleetClient<Channel> {
     FleetClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// The words of a gRPC failure, its cause included.
+/// A gRPC failure as an error that names the server.
 pub fn explain(addr: &str, status: &tonic::Status) -> anyhow::Error {
-    let mut text = status.message().to_owned();
-    let mut cause = std::error::Error::source(status);
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
+    // The layers of a transport error repeat each other; only the innermost one names the cause.
+    let innermost = std::iter::successors(std::error::Error::source(status), |error| error.source()).last();
+    let text = innermost.map_or_else(|| status.message().to_owned(), ToString::to_string);
+    anyhow::anyhow!("{text}").context(format!("calling the server at {addr}"))
+}
+
+/// `host:port` from the value of `--server` or `--join`: `HOST`, `HOST:PORT` or `https://HOST[:PORT]`.
+pub fn server_address(text: &str) -> anyhow::Result<String> {
+    let invalid = |why: &str| {
+        anyhow::anyhow!("{text:?} is not a server address ({why}); write HOST, HOST:PORT or https://HOST:PORT")
+    };
+    let rest = match text.trim().split_once("://") {
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => rest,
+        Some(_) => return Err(invalid("servers speak HTTPS only")),
+        None => text.trim(),
+    };
+    let rest = rest.trim_end_matches('/');
+    if let Ok(ip) = rest.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(rest).parse::<IpAddr>() {
+        return Ok(SocketAddr::new(ip, DEFAULT_PORT).to_string());
     }
-    anyhow::anyhow!("{text}").context(format!("asking the server at {addr}"))
+    let (host, port) = match rest.rsplit_once(':') {
+        Some((host, port)) => (host, port.parse().ok().filter(|port| *port != 0)),
+        None => (rest, Some(DEFAULT_PORT)),
+    };
+    let port: u16 = port.ok_or_else(|| invalid("the port must be a number from 1 to 65535, with nothing after it"))?;
+    if let Ok(address) = rest.parse::<SocketAddr>() {
+        return Ok(address.to_string());
+    }
+    let is_name = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+    is_name.then(|| format!("{host}:{port}")).ok_or_else(|| invalid("the host is neither a name nor an IP address"))
 }
 
 /// Reads a PEM pair from two files, if both are there.
@@ -97,4 +138,28 @@ pub fn read_pair(certificate: &std::path::Path, key: &std::path::Path) -> anyhow
     let read =
         |path: &std::path::Path| std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()));
     Ok(Some(Pair { certificate: read(certificate)?, key: read(key)? }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_addresses_are_normalized_or_rejected() {
+        for (text, expect) in [
+            ("192.0.2.1:7443", "192.0.2.1:7443"),
+            ("192.0.2.1", "192.0.2.1:6443"),
+            ("https://s1.example:443/", "s1.example:443"),
+            ("HTTPS://s1", "s1:6443"),
+            ("2001:db8::1", "[2001:db8::1]:6443"),
+            ("https://[2001:db8::1]", "[2001:db8::1]:6443"),
+            ("[2001:db8:0::1]:7443", "[2001:db8::1]:7443"),
+        ] {
+            assert_eq!(server_address(text).unwrap(), expect);
+        }
+        for text in ["", ":6443", "http://s1:6443", "s1:", "s1:0", "s1:65536", "s1:6443/api", "s1/api", "a,b", "me@s1"]
+        {
+            assert!(server_address(text).is_err(), "{text}");
+        }
+    }
 }

@@ -1,10 +1,9 @@
 //! Ties the node's parts together: the tables' newest level, and what is derived from it, goes to pods, network, names and Ingresses; the traits that pods ask for are filled in.
 
 use super::Options;
+use super::dataplane::DataPlane;
 use super::derived::Derived;
 use super::link::Link;
-use super::names::Names;
-use super::outside::Outside;
 use super::probes::Routed;
 use super::reached;
 use super::statics::Statics;
@@ -152,31 +151,27 @@ impl TokenSource for Tokens {
 /// Follows the tables: every new level goes to the pods at once, to routes, rules, names and Ingresses, and then counts as applied.
 pub async fn follow(
     link: Link,
-    (network, names, outside, pods): (Network, Names, Outside, Arc<Statics>),
+    (network, dataplane, pods): (Network, DataPlane, Arc<Statics>),
     node: String,
     mut welcome: pb::Welcome,
     routed: Routed,
 ) {
     network.shortcoming().inspect(|said| tracing::warn!("{said}"));
     let mut tables = link.tables();
-    let mut derived = Derived::new(node.clone(), names.empty.clone(), ranges(&welcome));
+    let mut derived = Derived::new(node.clone(), ranges(&welcome));
     let mut in_force = InForce { routed, ..InForce::default() };
-    let mut checks = super::health::Checks::default();
     let (announced, applied) = (watch::Sender::default(), watch::Sender::default());
-    tokio::spawn(acknowledge(link.clone(), network.clone(), applied.subscribe()));
+    tokio::spawn(acknowledge(link.clone(), network.clone(), dataplane.clone(), applied.subscribe()));
     tokio::spawn(announce(network.clone(), announced.subscribe()));
     loop {
         let now = tables.borrow_and_update().clone();
         if now.desired.synced {
             match follow_ranges(&link, &network, &mut welcome).await {
-                Ok(true) => {
-                    (derived, in_force.rules) =
-                        (Derived::new(node.clone(), names.empty.clone(), ranges(&welcome)), None)
-                }
+                Ok(true) => (derived, in_force.rules) = (Derived::new(node.clone(), ranges(&welcome)), None),
                 Ok(false) => {}
                 Err(e) => tracing::warn!("the cluster's new ranges could not be taken up: {e:#}"),
             }
-            derived.follow(&now, &addresses(&link.servers()));
+            derived.follow(&now, &addresses(&link.advertised()));
             // First what isolates a pod, then the pod. One of which nothing could be said gets no packet through until it is.
             let isolated = in_force.isolate(&network, &derived).await;
             if isolated == Ok(true)
@@ -185,8 +180,7 @@ pub async fn follow(
                 tracing::warn!("{e:#}");
             }
             pods.hear(&now.desired);
-            names.publish(&derived.zone);
-            outside.publish(&derived.ingress);
+            dataplane.publish(now.clone());
             if isolated.is_err() || in_force.reach(&network, &derived).await.is_err() {
                 tokio::select! {
                     () = tokio::time::sleep(RETRY) => continue,
@@ -195,7 +189,6 @@ pub async fn follow(
             }
             let ips: BTreeSet<_> = derived.announced.values().flatten().copied().collect();
             announced.send_if_modified(|before| std::mem::replace(before, ips) != *before);
-            checks.follow(&derived.health);
             applied.send_replace(now.desired.revision);
         }
         tokio::select! {
@@ -206,12 +199,13 @@ pub async fn follow(
 }
 
 /// Tells the servers of each revision that is in force, once nothing is under way to the endpoints that it took away.
-async fn acknowledge(link: Link, network: Network, mut applied: watch::Receiver<u64>) {
+async fn acknowledge(link: Link, network: Network, dataplane: DataPlane, mut applied: watch::Receiver<u64>) {
     while applied.changed().await.is_ok() {
         let revision = *applied.borrow_and_update();
         if let Err(error) = network.settle().await {
             tracing::warn!("connections to endpoints that went away stay tracked until they time out: {error:#}");
         }
+        dataplane.caught_up().await;
         link.set_applied(revision);
     }
 }

@@ -32,8 +32,8 @@ pub struct ServerArgs {
     /// Where the other servers reach this one's store
     #[arg(long, default_value_t = 2380)]
     peer_port: u16,
-    /// host:port of a server to join
-    #[arg(long, requires = "token")]
+    /// A server to join: HOST[:PORT] or https://HOST[:PORT]; the first start also needs --token
+    #[arg(long)]
     join: Option<String>,
     /// How long the certificates that this server gives out are good, for trials: each is renewed at half of it
     #[arg(long, hide = true, env = "SKIFF_CERTIFICATE_LIFE", default_value_t = skiff_identity::LEAF_LIFE)]
@@ -124,7 +124,7 @@ impl IngressArgs {
 /// Run a node: its pods, network and DNS.
 #[derive(clap::Args, Debug)]
 pub struct AgentArgs {
-    /// host:port of any server
+    /// Any server, or a load balancer in front of them: HOST[:PORT] or https://HOST[:PORT]
     #[arg(long)]
     server: String,
     /// An agent's token (skiff token create); needed once
@@ -182,8 +182,9 @@ impl ServerArgs {
             data_dir: self.data_dir,
             listen,
             advertise,
+            advertise_is_detected: self.advertise.is_none() && self.listen.ip().is_unspecified(),
             peer_port: self.peer_port,
-            join: self.join.zip(self.token.map(|token| token.0)),
+            join: self.join.map(|address| (address, self.token.map(|token| token.0))),
             tls_san: self.tls_san,
             cluster_cidr: self.cluster_cidr,
             service_cidr: self.service_cidr,

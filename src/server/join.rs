@@ -15,12 +15,16 @@ use skiff_identity::{Pair, Role, Token};
 use skiff_proto::fleet as pb;
 use std::net::SocketAddr;
 
+/// Much longer than an election takes.
+const QUORUM_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
+
 /// Sees to it that the data directory belongs to a cluster: founds one, or joins the one that was named. Gives the peers to join the store of
 /// (none for a founder, and none for a member that has its data already).
 ///
 /// A server that joined once asks nobody again, so it may be restarted with the same words when its token has expired, and with none.
 pub async fn prepare(options: &Options, files: &Files) -> anyhow::Result<Vec<String>> {
-    let token: Option<Token> = options.join.as_ref().map(|(_, token)| token.parse()).transpose()?;
+    let token: Option<Token> =
+        options.join.as_ref().and_then(|(_, token)| token.as_deref()).map(str::parse).transpose()?;
     if let Some(token) = &token
         && files.has_cluster()
         && !files.knows_authority(&token.ca_hash)?
@@ -40,12 +44,40 @@ pub async fn prepare(options: &Options, files: &Files) -> anyhow::Result<Vec<Str
     }
     match (&options.join, token) {
         (Some((address, _)), Some(token)) => join(options, files, address, &token).await,
-        _ => {
+        (Some(_), None) => {
+            bail!("this server has not joined a cluster yet: --join needs --token (from `skiff token create --server`)")
+        }
+        (None, _) => {
             if !files.has_cluster() {
                 check_ranges(options)?;
                 files.found()?;
             }
             Ok(Vec::new())
+        }
+    }
+}
+
+/// Logs once when this server has been without a leader for a while, with the way out for a restored copy or a lost majority.
+pub async fn report_missing_quorum(store: skiff_store::Store, dir: std::path::PathBuf) {
+    let mut leadership = store.leadership();
+    while leadership.wait_for(|now| now.leader.is_none()).await.is_ok() {
+        if tokio::time::timeout(QUORUM_WAIT, leadership.wait_for(|now| now.leader.is_some())).await.is_ok() {
+            continue;
+        }
+        let others = store.members().into_iter().filter(|member| member.id != store.id());
+        let others: Vec<_> = others.map(|member| format!("{} at {}", member.name, member.peer_addr)).collect();
+        // A server that has just joined knows no members yet.
+        if others.is_empty() {
+            continue;
+        }
+        tracing::warn!(
+            "no quorum: the API is unavailable until a majority of the servers runs (the others: {}). If they are lost for good, \
+             for example because this is a restored backup, stop this server and run `skiff store recover {}`",
+            others.join(", "),
+            dir.display()
+        );
+        if leadership.wait_for(|now| now.leader.is_some()).await.is_ok() {
+            tracing::info!("the servers have a quorum again");
         }
     }
 }

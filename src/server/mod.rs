@@ -74,9 +74,11 @@ pub struct Options {
     pub listen: SocketAddr,
     /// The address at which peers and agents reach this server.
     pub advertise: IpAddr,
+    /// `advertise` was not given, so the server follows the machine's address when that changes.
+    pub advertise_is_detected: bool,
     pub peer_port: u16,
-    /// `host:port` of a server of the cluster to join, and a server's token.
-    pub join: Option<(String, String)>,
+    /// `host:port` of a server of the cluster to join, and a server's token, which is needed only the first time.
+    pub join: Option<(String, Option<String>)>,
     /// Further names and addresses for the API's certificate.
     pub tls_san: Vec<String>,
     pub cluster_cidr: String,
@@ -181,6 +183,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let peer_listener = listen(SocketAddr::new(options.listen.ip(), options.peer_port), "the other servers")?;
     let subject = subject(&options, ranges.services[0])?;
     let shared = Arc::new(take_part(&options, files, &subject, peer_listener, ranges).await?);
+    tokio::spawn(join::report_missing_quorum(shared.store.clone(), shared.files.store()));
     let api = start_api(&shared, listener, stop.clone()).await?;
     files_for_people(&shared)?;
     keep_credentials(&shared, &subject);
@@ -202,7 +205,10 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let (keeping, until) = (shared.clone(), stop.clone());
     tokio::spawn(supervise::forever("images", move || images::keep(keeping.clone(), until.clone())));
     let agent = options.agent.then(|| tokio::spawn(node::run(shared.clone(), client.clone(), stop.clone())));
-    wait_for_signal(&shared.store).await;
+    tokio::select! {
+        () = wait_for_signal(&shared.store) => {}
+        () = node::follow_address(&options) => {}
+    }
     shared.store.stop().await;
     stop.cancel();
     if let Some(agent) = agent {

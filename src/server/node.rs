@@ -20,7 +20,10 @@ pub async fn run(shared: Arc<Shared>, client: Client, stop: CancellationToken) {
     loop {
         match start(&shared, &client).await {
             Ok(mut agent) => tokio::select! {
-                ended = agent.wait() => tracing::warn!(?ended, "this machine's agent ended; it is started again"),
+                exit = agent.wait() => {
+                    let exit = exit.map_or_else(|error| error.to_string(), |status| status.to_string());
+                    tracing::warn!("this machine's agent exited ({exit}); restarting it");
+                }
                 () = stop.cancelled() => {
                     if let Some(pid) = agent.id() {
                         let pid = nix::unistd::Pid::from_raw(pid as i32);
@@ -39,11 +42,18 @@ pub async fn run(shared: Arc<Shared>, client: Client, stop: CancellationToken) {
     }
 }
 
+/// Completes when this server has to restart because the machine has got another address. Its node follows, as it is given `--advertise`.
+pub async fn follow_address(options: &Options) {
+    let is_detected = options.advertise_is_detected;
+    let detect = move || crate::agent::default_address().ok().filter(|_| is_detected);
+    crate::agent::address::changed(options.advertise, "--advertise", detect).await;
+    crate::process::request_restart();
+}
+
 async fn start(shared: &Shared, client: &Client) -> anyhow::Result<tokio::process::Child> {
     let token = Token::generate(shared.authority.ca().hash()?, Role::Agent);
     join::accept_token(client, &token, Some(TOKEN_LIFE)).await?;
-    let own = std::env::current_exe().context("finding this binary")?;
-    let mut command = Command::new(own);
+    let mut command = Command::from(crate::process::own_command());
     // Other users of this machine may read a command line, not an environment.
     command.args(arguments(&shared.options)).env("SKIFF_TOKEN", token.to_string());
     // SAFETY: between fork and exec only one system call is made, which allocates nothing.

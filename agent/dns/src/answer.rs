@@ -116,6 +116,7 @@ fn in_zone(zone: &Zone, query: &Query, mut reply: Message, turn: usize) -> Reply
             }
         }
         Found::Loop => reply.metadata.response_code = ResponseCode::ServFail,
+        Found::NoData | Found::NoName if zone.is_loading => reply.metadata.response_code = ResponseCode::ServFail,
         Found::NoData => say_no(zone, &mut reply, ResponseCode::NoError),
         Found::NoName => say_no(zone, &mut reply, ResponseCode::NXDomain),
     }

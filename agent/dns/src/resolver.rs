@@ -27,6 +27,10 @@ pub struct Upstream {
 }
 
 impl Upstream {
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
     /// Whether it is for every name for which no other is.
     pub fn is_general(&self) -> bool {
         self.domain.is_root()
@@ -85,6 +89,10 @@ impl Resolver {
             prefetches: Semaphore::new(PREFETCHES_MAX).into(),
             troubles: Mutex::default(),
         })
+    }
+
+    pub fn upstreams(&self) -> &[Upstream] {
+        &self.upstreams
     }
 
     /// What can be said without asking anybody.

@@ -3,6 +3,7 @@
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -35,14 +36,17 @@ const IDLE: Duration = Duration::from_secs(10);
 
 /// A running DNS server; it stops when dropped.
 pub struct Server {
-    resolver: Arc<Resolver>,
+    resolver: watch::Sender<Arc<Resolver>>,
+    draining: watch::Sender<bool>,
     _tasks: JoinSet<()>,
     addresses: Vec<SocketAddr>,
 }
 
 struct Shared {
     zone: watch::Receiver<Arc<Zone>>,
-    resolver: Arc<Resolver>,
+    resolver: watch::Receiver<Arc<Resolver>>,
+    /// Every task holds this struct, so the channel closes when the last one has finished.
+    draining: watch::Receiver<bool>,
     turn: AtomicUsize,
     forwards: Arc<Semaphore>,
     connections: Arc<Semaphore>,
@@ -60,9 +64,24 @@ impl Server {
         upstreams: Vec<Upstream>,
         zone: watch::Receiver<Arc<Zone>>,
     ) -> Result<Server> {
+        let mut sockets = Vec::new();
+        for address in listen {
+            sockets.push(bind(address).await?);
+        }
+        Ok(Server::start_on(sockets, upstreams, zone))
+    }
+
+    /// As [`Server::start`], on sockets that are already bound.
+    pub fn start_on(
+        sockets: Vec<(UdpSocket, TcpListener)>,
+        upstreams: Vec<Upstream>,
+        zone: watch::Receiver<Arc<Zone>>,
+    ) -> Server {
+        let (resolver, draining) = (watch::Sender::new(Resolver::new(upstreams)), watch::Sender::new(false));
         let shared = Arc::new(Shared {
             zone,
-            resolver: Resolver::new(upstreams),
+            resolver: resolver.subscribe(),
+            draining: draining.subscribe(),
             turn: AtomicUsize::new(0),
             forwards: Arc::new(Semaphore::new(FORWARDS_MAX)),
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
@@ -71,18 +90,32 @@ impl Server {
         });
         let mut tasks = JoinSet::new();
         let mut addresses = Vec::new();
-        for address in listen {
-            let (udp, tcp) = bind(address).await?;
-            addresses.push(udp.local_addr().context("find the DNS server's address")?);
+        for (udp, tcp) in sockets {
+            addresses.extend(udp.local_addr());
             tasks.spawn(serve_udp(Arc::new(udp), shared.clone()));
             tasks.spawn(serve_tcp(tcp, shared.clone()));
         }
-        Ok(Server { resolver: shared.resolver.clone(), _tasks: tasks, addresses })
+        Server { resolver, draining, _tasks: tasks, addresses }
+    }
+
+    /// Forwards to these resolvers from now on, and empties the cache. Returns false, doing nothing, if they are the current ones.
+    pub fn set_upstreams(&self, upstreams: &[Upstream]) -> bool {
+        let differ = self.resolver.borrow().upstreams() != upstreams;
+        if differ {
+            self.resolver.send_replace(Resolver::new(upstreams.to_vec()));
+        }
+        differ
+    }
+
+    /// Stops reading datagrams and accepting connections, and waits for the queries and connections in flight.
+    pub async fn drain(&self) {
+        self.draining.send_replace(true);
+        self.draining.closed().await;
     }
 
     /// Which resolvers failed when they were asked last, within half a minute, and how.
     pub fn complaints(&self) -> Vec<String> {
-        self.resolver.complaints()
+        self.resolver.borrow().complaints()
     }
 
     /// Where it listens.
@@ -110,8 +143,14 @@ async fn bind(address: SocketAddr) -> Result<(UdpSocket, TcpListener)> {
 
 async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) {
     let (mut inbox, mut repeated, mut answers) = (Inbox::default(), Repeated::default(), Vec::new());
+    let mut drain = pin!(shared.drain_begun());
     loop {
-        let questions = match inbox.receive(&socket).await {
+        let received = tokio::select! {
+            biased;
+            () = &mut drain => return,
+            received = inbox.receive(&socket) => received,
+        };
+        let questions = match received {
             Ok(questions) => questions,
             // An ICMP error of an earlier answer; the socket goes on.
             Err(error) => {
@@ -151,7 +190,12 @@ async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) {
 async fn serve_tcp(listener: TcpListener, shared: Arc<Shared>) {
     loop {
         let Ok(permit) = shared.connections.clone().acquire_owned().await else { return };
-        match listener.accept().await {
+        let accepted = tokio::select! {
+            biased;
+            () = shared.drain_begun() => return,
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
             Ok((stream, from)) => {
                 // Dropped at once: whoever has so many open already can wait for one of them.
                 let Some(share) = shared.connection_shares.take(from.ip()) else { continue };
@@ -184,6 +228,10 @@ async fn converse(mut stream: TcpStream, from: IpAddr, shared: &Shared) {
 }
 
 impl Shared {
+    async fn drain_begun(&self) {
+        drop(self.draining.clone().wait_for(|is| *is).await);
+    }
+
     fn zone(&self) -> Arc<Zone> {
         self.zone.borrow().clone()
     }
@@ -221,10 +269,11 @@ impl Shared {
     }
 
     async fn find(&self, question: Question, from: IpAddr) -> Option<Message> {
-        if let Some(known) = self.resolver.known(&question) {
+        let resolver = self.resolver.borrow().clone();
+        if let Some(known) = resolver.known(&question) {
             return Some(known);
         }
         let _room = (self.forward_shares.take(from)?, self.forwards.try_acquire().ok()?);
-        self.resolver.fetch(question).await
+        resolver.fetch(question).await
     }
 }

@@ -2,8 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType};
@@ -16,25 +15,33 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const DNS_PORT: u16 = 53;
 /// systemd-resolved keeps the real resolvers here when `/etc/resolv.conf` names only its own stub.
 const BEHIND_THE_STUB: &str = "/run/systemd/resolve/resolv.conf";
+/// The address of systemd-resolved's stub.
+const STUB: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53)), DNS_PORT);
 
-/// The resolvers of this machine, never `own` (the cluster's address) and never a loopback stub: to a pod's network, and to this server, that would
-/// lead back here. Empty when there are none.
+/// The resolvers of this machine, except `own` (the cluster DNS address). Empty when there are none.
 pub fn host_upstreams(own: Option<IpAddr>) -> Vec<SocketAddr> {
-    [Path::new("/etc/resolv.conf"), Path::new(BEHIND_THE_STUB)]
-        .into_iter()
-        .map(|path| nameservers(&fs::read_to_string(path).unwrap_or_default(), own))
-        .find(|found| !found.is_empty())
-        .unwrap_or_default()
+    let read = |path| nameservers(&fs::read_to_string(path).unwrap_or_default(), own);
+    choose(read("/etc/resolv.conf"), || read(BEHIND_THE_STUB))
+}
+
+/// Loopback resolvers such as dnsmasq are usable, since this server runs in the host's network namespace. Only systemd-resolved's stub is
+/// replaced by the resolvers behind it: a node of `skiff up` has a namespace of its own, where the stub does not listen.
+fn choose(configured: Vec<SocketAddr>, behind_stub: impl FnOnce() -> Vec<SocketAddr>) -> Vec<SocketAddr> {
+    let mut chosen: Vec<_> = configured.iter().copied().filter(|address| *address != STUB).collect();
+    if chosen.is_empty() {
+        chosen = behind_stub();
+    }
+    if chosen.is_empty() { configured } else { chosen }
 }
 
 /// The usable `nameserver` lines of a resolv.conf(5).
-pub fn nameservers(text: &str, own: Option<IpAddr>) -> Vec<SocketAddr> {
+fn nameservers(text: &str, own: Option<IpAddr>) -> Vec<SocketAddr> {
     let mut found = Vec::new();
     for line in text.lines() {
         let mut words = line.split_ascii_whitespace();
         let (Some("nameserver"), Some(address)) = (words.next(), words.next()) else { continue };
         let Ok(ip) = address.parse::<IpAddr>() else { continue };
-        let usable = !ip.is_loopback() && !ip.is_unspecified() && Some(ip) != own;
+        let usable = !ip.is_unspecified() && Some(ip) != own;
         if usable && !found.contains(&SocketAddr::new(ip, DNS_PORT)) {
             found.push(SocketAddr::new(ip, DNS_PORT));
         }
@@ -98,17 +105,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stubs_are_never_upstream() {
-        fn check(text: &str, expect: &[&str]) {
+    fn upstreams_come_from_resolv_conf_or_from_behind_the_stub() {
+        fn check(text: &str, behind_stub: &str, expect: &[&str]) {
             let expect: Vec<SocketAddr> = expect.iter().map(|text| text.parse().unwrap()).collect();
-            assert_eq!(nameservers(text, Some(IpAddr::from([10, 43, 0, 10]))), expect, "{text}");
+            let parse = |text| nameservers(text, Some(IpAddr::from([10, 43, 0, 10])));
+            assert_eq!(choose(parse(text), || parse(behind_stub)), expect, "{text}");
         }
-        check("nameserver 127.0.0.53\noptions edns0\n", &[]);
+        check("nameserver 127.0.0.53\noptions edns0\n", "nameserver 192.0.2.9", &["192.0.2.9:53"]);
+        check("nameserver 127.0.0.53", "", &["127.0.0.53:53"]);
+        check("nameserver 127.0.0.1", "nameserver 192.0.2.9", &["127.0.0.1:53"]);
         check(
-            "# nameserver 9.9.9.9\nnameserver\t192.0.2.1 # first\nsearch x\nnameserver 192.0.2.1\nnameserver 2001:db8::1",
+            "# nameserver 192.0.2.8\nnameserver\t192.0.2.1 # first\nsearch x\nnameserver 192.0.2.1\nnameserver 2001:db8::1",
+            "",
             &["192.0.2.1:53", "[2001:db8::1]:53"],
         );
-        check("nameserver 10.43.0.10\nnameserver ::1\nnameserver nonsense\nnameserver", &[]);
-        check("", &[]);
+        check("nameserver 10.43.0.10\nnameserver ::1\nnameserver nonsense\nnameserver", "", &["[::1]:53"]);
+        check("", "", &[]);
     }
 }

@@ -38,6 +38,8 @@ pub struct Zone {
     named_by: OrdSet<(IpAddr, Key)>,
     /// Cluster DNS itself, and its address.
     dns: Option<(IpAddr, Arc<ServiceNames>)>,
+    /// The Services are not known yet. A missing name then gets SERVFAIL, because clients cache NXDOMAIN and do not retry it.
+    pub is_loading: bool,
 }
 
 /// What a zone says about a name and type.
@@ -74,6 +76,7 @@ impl Zone {
             services: OrdMap::new(),
             named_by: OrdSet::new(),
             dns,
+            is_loading: false,
             domain,
         }
     }

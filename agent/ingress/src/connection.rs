@@ -9,6 +9,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::StatusCode;
+use http::header::{CONNECTION, HeaderValue};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -139,21 +141,21 @@ impl Reception {
             // Boxed once, or it is copied at each step of its way to a task.
             Box::pin(async move {
                 let (proxy, origin) = &*shared;
-                Ok::<_, Infallible>(proxy.serve(origin, request).await.map(|answer| answer.during(visit)))
+                let mut response = proxy.serve(origin, request).await;
+                // Closing an idle connection would race with the client's next request. This way the client knows first.
+                if !is_http2 && *proxy.draining.borrow() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                Ok::<_, Infallible>(response.map(|answer| answer.during(visit)))
             })
         });
-        let drain = async { drop(draining.wait_for(|is| *is).await) };
         if !is_http2 {
             let mut builder = http1::Builder::new();
             builder.timer(TokioTimer::new()).header_read_timeout(self.head_timeout).max_buf_size(HEAD_BYTES_MAX);
-            let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
-            tokio::select! {
-                biased;
-                ended = &mut connection => return ended.map_err(io::Error::other),
-                () = drain => connection.as_mut().graceful_shutdown(),
-            }
+            let connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
             return connection.await.map_err(io::Error::other);
         }
+        let drain = async { drop(draining.wait_for(|is| *is).await) };
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX).keep_alive_interval(PING_EVERY);
         builder.max_header_list_size(HEAD_BYTES_MAX as u32).adaptive_window(true);

@@ -27,6 +27,8 @@ use crate::udp::{DATAGRAM_BYTES_MAX, Ends, UdpPort};
 /// A flow ends when nothing has passed for so long.
 const SILENCE_MS_MAX: u64 = 60_000;
 const SWEEP_EVERY: Duration = Duration::from_secs(5);
+/// How long a draining port still relays responses from pods.
+const LINGER: Duration = Duration::from_secs(2);
 
 /// Those of all ports of a node.
 pub struct Flows {
@@ -100,14 +102,22 @@ impl Flows {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Serves a port until this is dropped.
-    pub async fn serve(&self, port: UdpPort, entry: Entry, table: watch::Receiver<Arc<Table>>) {
+    /// Serves a port until this is dropped or has drained.
+    pub async fn serve(
+        &self,
+        port: UdpPort,
+        entry: Entry,
+        table: watch::Receiver<Arc<Table>>,
+        mut draining: watch::Receiver<bool>,
+    ) {
         let (port, _closing) = (Arc::new(port), Closing(self, entry.port));
         let (mut buffer, mut sweeps) = (vec![0; DATAGRAM_BYTES_MAX], tokio::time::interval(SWEEP_EVERY));
+        let mut drain = std::pin::pin!(async { drop(draining.wait_for(|is| *is).await) });
         loop {
             let came = tokio::select! {
                 came = port.receive(&mut buffer) => Some(came),
                 _ = sweeps.tick() => None,
+                () = &mut drain => return tokio::time::sleep(LINGER).await,
             };
             let table = table.borrow().clone();
             match came {

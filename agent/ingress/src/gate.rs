@@ -46,6 +46,7 @@ type Sources = Arc<Mutex<HashMap<IpAddr, usize>>>;
 #[derive(Clone)]
 pub struct Gate {
     places: Arc<Semaphore>,
+    capacity: u32,
     each: usize,
     sources: Sources,
 }
@@ -60,12 +61,26 @@ pub struct Place {
 impl Gate {
     pub fn new(bounds: &Bounds) -> Gate {
         let places = Arc::new(Semaphore::new(bounds.connections));
-        Gate { places, each: bounds.connections_each, sources: Sources::default() }
+        Gate {
+            places,
+            capacity: u32::try_from(bounds.connections).unwrap_or(u32::MAX),
+            each: bounds.connections_each,
+            sources: Sources::default(),
+        }
     }
 
     /// Waits until there is room for anybody.
     pub async fn room(&self) -> Option<OwnedSemaphorePermit> {
-        self.places.clone().acquire_owned().await.ok()
+        // Without yielding if possible: an accept loop that is cancelled here would lose the connection it holds.
+        match self.places.clone().try_acquire_owned() {
+            Ok(permit) => Some(permit),
+            Err(_) => self.places.clone().acquire_owned().await.ok(),
+        }
+    }
+
+    /// Waits until no connection is open.
+    pub async fn emptied(&self) {
+        drop(self.places.acquire_many(self.capacity).await);
     }
 
     /// None where enough are in from the same address.

@@ -24,6 +24,7 @@
 //! | `tls`, `connection` | one client: spoken to, or joined to a pod |
 //! | `udp`, `flows` | datagrams, and which pod those of a client go to |
 //! | `listen` | the ports: taken while there is something to serve |
+//! | `sockets` | listening sockets, inherited from the previous process and offered to the next |
 //!
 //! A request goes straight to a pod: no Service address and no translation is on its way.
 
@@ -46,6 +47,7 @@ mod proxy;
 mod relayed;
 pub mod routes;
 mod site;
+mod sockets;
 pub mod table;
 mod tee;
 mod tls;
@@ -56,7 +58,8 @@ mod visits;
 
 pub use certificates::Certificates;
 pub use gate::Bounds;
-pub use listen::{Listening, Ports, Server, take_port};
+pub use listen::{Listening, Ports, Server};
 pub use relayed::Relays;
 pub use routes::Routes;
+pub use sockets::{Registration, Sockets};
 pub use table::{Backend, Speaks, Table};

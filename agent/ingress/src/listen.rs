@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -23,6 +23,7 @@ use crate::proxy::Proxy;
 use crate::relayed::{self, Relays};
 use crate::routes::Entry;
 use crate::site::Site;
+use crate::sockets::Sockets;
 use crate::table::Table;
 use crate::tls;
 use crate::udp::UdpPort;
@@ -55,6 +56,7 @@ pub struct Server {
     _tasks: JoinSet<()>,
     listening: watch::Receiver<Listening>,
     proxy: Arc<Proxy>,
+    gate: Gate,
 }
 
 /// What all ports share.
@@ -64,26 +66,41 @@ struct Ground {
     flows: Flows,
     relays: Relays,
     bounds: Bounds,
+    sockets: Sockets,
 }
 
 impl Server {
     /// Serves what the newest table says.
     pub fn start(ports: Ports, bounds: Bounds, relays: Relays, table: watch::Receiver<Arc<Table>>) -> Server {
+        Server::start_on(Sockets::default(), ports, bounds, relays, table)
+    }
+
+    /// As [`Server::start`], claiming and registering its sockets in `sockets`.
+    pub fn start_on(
+        sockets: Sockets,
+        ports: Ports,
+        bounds: Bounds,
+        relays: Relays,
+        table: watch::Receiver<Arc<Table>>,
+    ) -> Server {
         let (pool, https_port, draining) = (Pool::default(), ports.https, watch::Sender::new(false));
         let (mirrors, flows) = (Mirrors::default(), Flows::new(bounds.flows));
         let proxy = Arc::new(Proxy { table, pool, mirrors, https_port, answered: Default::default(), draining });
-        let ground = Arc::new(Ground { proxy: proxy.clone(), gate: Gate::new(&bounds), flows, relays, bounds });
+        let gate = Gate::new(&bounds);
+        let ground = Arc::new(Ground { proxy: proxy.clone(), gate: gate.clone(), flows, relays, bounds, sockets });
         let (told, listening) = watch::channel(Listening::default());
         let mut tasks = JoinSet::new();
         tasks.spawn(keep_ports(ground, ports, told));
         tasks.spawn(tidy(proxy.clone()));
-        Server { _tasks: tasks, listening, proxy }
+        Server { _tasks: tasks, listening, proxy, gate }
     }
 
-    /// Gives the ports back, tells clients to go, and waits until the requests that are under way have their answers. Not for what is joined to a pod: that has no end.
+    /// Stops accepting and waits until every connection has closed. HTTP/1 connections close after their next response and HTTP/2 connections get GOAWAY.
+    /// WebSockets and TCP streams run to their end, so the caller sets the deadline.
     pub async fn drain(&self) {
         self.proxy.draining.send_replace(true);
         self.proxy.draining.closed().await;
+        self.gate.emptied().await;
     }
 
     /// What became of the ports, and what becomes of them.
@@ -129,6 +146,11 @@ async fn keep_ports(ground: Arc<Ground>, ports: Ports, told: watch::Sender<Liste
             () = tokio::time::sleep(TAKE_AGAIN), if again => {}
         }
     }
+    // UDP ports stop reading on their own, and relay outstanding responses first.
+    open.retain(|entry, _| entry.transport == Transport::Datagram);
+    for (_, task) in open.values_mut() {
+        task.join_next().await;
+    }
 }
 
 /// Opens and closes ports as a table wants them; `own` are those for Ingresses.
@@ -173,12 +195,14 @@ async fn have_open(ground: &Arc<Ground>, entry: Entry, open: &mut Open) -> io::R
     }
     let mut task = JoinSet::new();
     if entry.transport == Transport::Datagram {
-        let ((port, at), ground) = (UdpPort::take(entry.port)?, ground.clone());
-        task.spawn(async move { ground.flows.serve(port, entry, ground.proxy.table.clone()).await });
+        let ((port, at), ground) = (UdpPort::take(&ground.sockets, entry.port)?, ground.clone());
+        let draining = ground.proxy.draining.subscribe();
+        task.spawn(async move { ground.flows.serve(port, entry, ground.proxy.table.clone(), draining).await });
         open.insert(entry, (at, task));
         return Ok(at);
     }
-    let ((listener, at), proxy) = (take_port(entry.port).await?, ground.proxy.clone());
+    let (listener, registration) = ground.sockets.listen(entry.port)?;
+    let (at, proxy) = (listener.local_addr()?.port(), ground.proxy.clone());
     // Connections inherit these: the kernel ends one whose client has vanished, or takes nothing of what waits for it.
     let Bounds { head_timeout, stall_timeout, .. } = ground.bounds;
     setsockopt(&listener, sockopt::KeepAlive, &true)?;
@@ -186,25 +210,13 @@ async fn have_open(ground: &Arc<Ground>, entry: Entry, open: &mut Open) -> io::R
     setsockopt(&listener, sockopt::TcpKeepInterval, &15)?;
     setsockopt(&listener, sockopt::TcpUserTimeout, &(stall_timeout.as_millis() as u32))?;
     let tls = tls::Configs::new(proxy.table.clone(), entry).map_err(io::Error::other)?;
-    task.spawn(take_in(ground.clone(), listener, Arc::new(Reception { proxy, entry, tls, head_timeout })));
+    let accepting = take_in(ground.clone(), listener, Arc::new(Reception { proxy, entry, tls, head_timeout }));
+    task.spawn(async move {
+        let _registration = registration;
+        accepting.await;
+    });
     open.insert(entry, (at, task));
     Ok(at)
-}
-
-/// Listens on a port of every address of this machine; also which, for who asks for any (0).
-pub async fn take_port(port: u16) -> io::Result<(TcpListener, u16)> {
-    // One socket for both families, where the kernel has IPv6.
-    let listener = match tokio::net::TcpSocket::new_v6() {
-        Ok(socket) => {
-            setsockopt(&socket, sockopt::Ipv6V6Only, &false)?;
-            socket.set_reuseaddr(true)?;
-            socket.bind((std::net::Ipv6Addr::UNSPECIFIED, port).into())?;
-            socket.listen(1024)?
-        }
-        Err(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?,
-    };
-    let at = listener.local_addr()?.port();
-    Ok((listener, at))
 }
 
 async fn take_in(ground: Arc<Ground>, listener: TcpListener, reception: Arc<Reception>) {

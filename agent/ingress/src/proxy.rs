@@ -33,7 +33,7 @@ pub struct Proxy {
     pub https_port: Option<u16>,
     /// Answers by the first digit of their status.
     pub answered: [AtomicU64; 6],
-    /// True when the node is about to stop. Who has something to finish before that holds a receiver.
+    /// True once the process drains. Tasks that must finish first hold a receiver.
     pub draining: watch::Sender<bool>,
 }
 

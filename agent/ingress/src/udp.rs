@@ -4,7 +4,7 @@
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::AsRawFd as _;
+use std::os::fd::{AsRawFd as _, OwnedFd};
 
 use nix::libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo};
 use nix::sys::socket::{
@@ -14,11 +14,16 @@ use nix::sys::socket::{
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
+use crate::sockets::{Registration, Sockets};
+
 /// No datagram is longer.
 pub const DATAGRAM_BYTES_MAX: usize = 64 << 10;
 
 /// See the module.
-pub struct UdpPort(UdpSocket);
+pub struct UdpPort {
+    socket: UdpSocket,
+    _registration: Registration,
+}
 
 /// Between whom a datagram travels. A socket for both families has addresses of IPv4 in the form of IPv6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -27,28 +32,33 @@ pub struct Ends {
     pub local: IpAddr,
 }
 
+fn bind(port: u16) -> io::Result<OwnedFd> {
+    let open =
+        |family| socket::socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None);
+    // One socket for both families, where the kernel has IPv6.
+    let (own, any) = match open(AddressFamily::Inet6) {
+        Ok(own) => {
+            setsockopt(&own, sockopt::Ipv6V6Only, &false)?;
+            setsockopt(&own, sockopt::Ipv6RecvPacketInfo, &true)?;
+            (own, IpAddr::from(Ipv6Addr::UNSPECIFIED))
+        }
+        Err(_) => {
+            let own = open(AddressFamily::Inet)?;
+            setsockopt(&own, sockopt::Ipv4PacketInfo, &true)?;
+            (own, IpAddr::from(Ipv4Addr::UNSPECIFIED))
+        }
+    };
+    socket::bind(own.as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(any, port)))?;
+    Ok(own)
+}
+
 impl UdpPort {
-    /// Also which it is, for who asks for any (0).
-    pub fn take(port: u16) -> io::Result<(UdpPort, u16)> {
-        let open =
-            |family| socket::socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None);
-        // One socket for both families, where the kernel has IPv6.
-        let (own, any) = match open(AddressFamily::Inet6) {
-            Ok(own) => {
-                setsockopt(&own, sockopt::Ipv6V6Only, &false)?;
-                setsockopt(&own, sockopt::Ipv6RecvPacketInfo, &true)?;
-                (own, IpAddr::from(Ipv6Addr::UNSPECIFIED))
-            }
-            Err(_) => {
-                let own = open(AddressFamily::Inet)?;
-                setsockopt(&own, sockopt::Ipv4PacketInfo, &true)?;
-                (own, IpAddr::from(Ipv4Addr::UNSPECIFIED))
-            }
-        };
-        socket::bind(own.as_raw_fd(), &SockaddrStorage::from(SocketAddr::new(any, port)))?;
-        let own = UdpSocket::from_std(own.into())?;
-        let at = own.local_addr()?.port();
-        Ok((UdpPort(own), at))
+    /// Opens the port and returns its number; port 0 picks a free one.
+    pub fn take(sockets: &Sockets, port: u16) -> io::Result<(UdpPort, u16)> {
+        let inherited = sockets.claim(SockType::Datagram, (Ipv4Addr::UNSPECIFIED, port).into());
+        let socket = UdpSocket::from_std(inherited.map_or_else(|| bind(port), Ok)?.into())?;
+        let (at, _registration) = (socket.local_addr()?.port(), sockets.register(&socket)?);
+        Ok((UdpPort { socket, _registration }, at))
     }
 
     /// The length of the next datagram, which is in `buffer` then.
@@ -57,7 +67,7 @@ impl UdpPort {
         let read = || {
             let mut pieces = [IoSliceMut::new(buffer)];
             let message: socket::RecvMsg<'_, '_, SockaddrStorage> =
-                socket::recvmsg(self.0.as_raw_fd(), &mut pieces, Some(&mut notes), MsgFlags::empty())?;
+                socket::recvmsg(self.socket.as_raw_fd(), &mut pieces, Some(&mut notes), MsgFlags::empty())?;
             let local = message.cmsgs()?.find_map(|note| match note {
                 ControlMessageOwned::Ipv6PacketInfo(to) => Some(IpAddr::from(to.ipi6_addr.s6_addr)),
                 ControlMessageOwned::Ipv4PacketInfo(to) => Some(IpAddr::from(to.ipi_addr.s_addr.to_ne_bytes())),
@@ -70,14 +80,14 @@ impl UdpPort {
             let (client, local) = client.zip(local).ok_or_else(|| io::Error::other("a datagram has no addresses"))?;
             Ok((message.bytes, Ends { client, local }))
         };
-        self.0.async_io(Interest::READABLE, read).await
+        self.socket.async_io(Interest::READABLE, read).await
     }
 
     /// Never waits: what finds no room is lost, as on any other link.
     pub fn answer(&self, datagram: &[u8], ends: Ends) -> nix::Result<usize> {
         let send = |from: ControlMessage<'_>| {
             let to = SockaddrStorage::from(ends.client);
-            socket::sendmsg(self.0.as_raw_fd(), &[IoSlice::new(datagram)], &[from], MsgFlags::empty(), Some(&to))
+            socket::sendmsg(self.socket.as_raw_fd(), &[IoSlice::new(datagram)], &[from], MsgFlags::empty(), Some(&to))
         };
         match ends.local {
             IpAddr::V6(ip) => {

@@ -19,6 +19,7 @@ mod announce;
 pub mod change;
 pub mod cni;
 mod config;
+pub mod dns_redirect;
 pub mod encrypted;
 mod fallback;
 pub mod firewall;

@@ -164,7 +164,7 @@ impl Manager {
                 }
                 None => None,
             };
-            tracing::info!(pod = %uid, alive = made.is_some(), "found a pod of an earlier agent");
+            tracing::info!(pod = %name(&record.pod), alive = made.is_some(), "adopted a pod of the previous agent");
             let (input, receiver) = watch::channel(Input { pod: Arc::new(record.pod.clone()), ..Input::default() });
             let objects = Vec::new();
             self.pods.insert(uid.clone(), Known { input, reads: Arc::default(), objects });
@@ -172,16 +172,21 @@ impl Manager {
             self.spawn(uid, actor);
         }
         for (uid, (pod, _)) in found {
-            tracing::warn!(pod = %uid, "removing a sandbox that no record knows");
+            tracing::warn!(%uid, "removing a sandbox that has no pod record");
             let _ = self.ctx.deps.network.detach(uid).await;
             pod.delete().await?;
         }
         Ok(())
     }
 
+    fn name_of(&self, uid: &str) -> String {
+        self.pods.get(uid).map_or_else(|| uid.to_owned(), |known| name(&known.input.borrow().pod))
+    }
+
     fn spawn(&mut self, uid: String, actor: Actor) {
+        let name = self.name_of(&uid);
         self.tasks.spawn(async move {
-            let ended = caught("pod", &uid, actor.run()).await;
+            let ended = caught("pod", &name, actor.run()).await;
             let ended = ended.map_or_else(Ended::Panicked, |()| Ended::Over);
             (uid, ended)
         });
@@ -201,7 +206,8 @@ impl Manager {
                 let count = self.setbacks.entry(uid.clone()).or_default();
                 let wait = SET_ASIDE_MIN.saturating_mul(1 << (*count).min(16)).min(SET_ASIDE_MAX);
                 *count += 1;
-                tracing::error!(pod = %uid, "the pod has nobody to look after it, and gets a new task in {wait:?}: {said}");
+                let pod = self.name_of(&uid);
+                tracing::error!(%pod, "the pod's task panicked and restarts in {} s: {said}", wait.as_secs());
                 self.tasks.spawn(async move {
                     tokio::time::sleep(wait).await;
                     (uid, Ended::SetAside)
@@ -306,6 +312,12 @@ impl Manager {
             });
         }
     }
+}
+
+/// `NAMESPACE/NAME`, for logs.
+fn name(pod: &Pod) -> String {
+    let id = identity(pod);
+    format!("{}/{}", id.namespace, id.name)
 }
 
 /// The ConfigMaps and Secrets that a pod reads, and the volumes of its claims, as they are in this level.

@@ -52,7 +52,7 @@ type Refusal = (StatusCode, String);
 pub type FallSilent = Arc<dyn Fn(Duration) + Send + Sync>;
 
 /// How many answers the node's Ingresses gave, by the first digit of their status.
-pub type Answered = Arc<dyn Fn() -> [u64; 6] + Send + Sync>;
+pub type Answered = Arc<dyn Fn() -> futures_util::future::BoxFuture<'static, [u64; 6]> + Send + Sync>;
 
 /// Answers for a node. Clones are the same one.
 #[derive(Clone)]
@@ -173,7 +173,8 @@ async fn pods(State(kubelet): State<Kubelet>) -> Response {
 }
 
 async fn metrics(State(kubelet): State<Kubelet>) -> Response {
-    let text = prometheus::own(&kubelet.0.node, &kubelet.0.pods.all(), (kubelet.0.answered)());
+    let answered = (kubelet.0.answered)().await;
+    let text = prometheus::own(&kubelet.0.node, &kubelet.0.pods.all(), answered);
     let volumes = io::metrics(&kubelet.volumes().await);
     ([(CONTENT_TYPE, TEXT)], text + &volumes).into_response()
 }

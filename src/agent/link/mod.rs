@@ -4,7 +4,9 @@
 //! server may ask for streams. Reports are levels: the newest status of each pod is kept, and told again to a new server.
 
 mod credentials;
+mod gateway;
 mod heartbeat;
+mod outage;
 mod outbox;
 mod status;
 
@@ -15,6 +17,8 @@ use super::removed::{Refusals, Removed};
 use super::tables::Tables;
 use super::wire;
 use anyhow::Context as _;
+use gateway::Gateway;
+use outage::Outage;
 use outbox::Outbox;
 use skiff_identity::{Own, Token, Trust};
 use skiff_manager::supervise;
@@ -25,7 +29,7 @@ use skiff_proto::news::{Hearing, News};
 use status::{Corrections, is_mistaken};
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -46,7 +50,11 @@ struct Inner {
     issuer: watch::Sender<String>,
     /// Goes up when connections are to be made anew: what they were made with is of an authority that goes.
     redial: watch::Sender<u64>,
+    /// As the servers advertise them.
     servers: watch::Sender<Vec<String>>,
+    gateway: Arc<Gateway>,
+    /// The address of the last session that worked.
+    current: Mutex<String>,
     machine: Machine,
     state: Mutex<State>,
     corrections: Mutex<Corrections>,
@@ -68,9 +76,18 @@ struct Inner {
     calls: mpsc::Sender<(Channel, pb::Call)>,
     calls_out: Mutex<Option<mpsc::Receiver<(Channel, pb::Call)>>>,
     stopping: AtomicBool,
-    /// Servers, one after the other, that knew less than this node does.
-    behind: AtomicUsize,
+    outage: Mutex<Outage>,
     refusals: Mutex<Refusals>,
+}
+
+/// Marks the error of a server whose state is older than this node's.
+#[derive(Debug)]
+struct Behind;
+
+impl std::fmt::Display for Behind {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the server has an older state than this node")
+    }
 }
 
 /// The link. Cheap to clone.
@@ -100,6 +117,8 @@ impl Link {
             issuer: watch::Sender::new(String::new()),
             redial: watch::Sender::new(0),
             servers: watch::Sender::new(enrolled.servers),
+            gateway: Arc::new(Gateway::new(enrolled.given)),
+            current: Mutex::default(),
             machine,
             state: Mutex::default(),
             corrections: Mutex::default(),
@@ -118,7 +137,7 @@ impl Link {
             calls,
             calls_out: Mutex::new(Some(calls_out)),
             stopping: AtomicBool::new(false),
-            behind: AtomicUsize::new(0),
+            outage: Mutex::default(),
             refusals: Mutex::new(Refusals::new(token)),
         };
         let link = Link { inner: Arc::new(inner) };
@@ -198,14 +217,28 @@ impl Link {
         (&self.inner.trust, &self.inner.own)
     }
 
-    /// Addresses of all servers.
-    pub fn servers(&self) -> Vec<String> {
+    /// The addresses that the servers advertise.
+    pub fn advertised(&self) -> Vec<String> {
         self.inner.servers.borrow().clone()
+    }
+
+    /// The advertised addresses, then that of `--server`.
+    pub fn addresses(&self) -> Vec<String> {
+        let (mut all, given) = (self.advertised(), &self.inner.gateway.address);
+        all.extend((!all.contains(given)).then(|| given.clone()));
+        all
+    }
+
+    /// The addresses to try for a request, the one most likely to work first.
+    pub fn servers(&self) -> Vec<String> {
+        let (mut all, current) = (self.addresses(), lock(&self.inner.current));
+        all.sort_by_key(|address| *address != *current);
+        all
     }
 
     /// No server hears of this node for so long, as if its link were cut. Its pods go on.
     pub fn fall_silent(&self, how_long: Duration) {
-        tracing::warn!("a drill: this node is silent for {how_long:?}");
+        tracing::warn!("a drill: this node is silent for {:.1} s", how_long.as_secs_f64());
         *lock(&self.inner.silent_until) = Some(Instant::now() + how_long);
         self.inner.redial.send_modify(|n| *n += 1);
     }
@@ -213,7 +246,15 @@ impl Link {
     pub fn channel(&self, addr: &str) -> anyhow::Result<Channel> {
         let silent = lock(&self.inner.silent_until).is_some_and(|until| Instant::now() < until);
         anyhow::ensure!(!silent, "a drill keeps this node silent");
-        wire::trusting(addr, &self.inner.trust, Some(&self.inner.own))
+        let Inner { trust, own, gateway, servers, .. } = &*self.inner;
+        let Some(server) = gateway.target(addr, &servers.borrow()) else {
+            return wire::trusting(addr, trust, Some(own));
+        };
+        let gateway = gateway.clone();
+        Ok(wire::dialled_by(skiff_identity::client_with(trust, Some(own))?, wire::WATCHFUL, move |tls| {
+            let gateway = gateway.clone();
+            async move { gateway.dial(server, tls).await }
+        }))
     }
 
     /// The calls that servers make, with the connection that the answer belongs on. To be taken once.
@@ -282,19 +323,33 @@ impl Link {
     async fn hold_session(self) {
         let mut turn = 0;
         loop {
-            let servers = self.servers();
-            let addr = servers[turn % servers.len()].clone();
-            turn += 1;
-            match self.session(&addr).await {
+            let servers = self.addresses();
+            let addr = &servers[turn % servers.len()];
+            let mut stays = false;
+            match self.session(addr).await {
                 Ok(()) => tracing::debug!(addr, "the session ended"),
-                Err(e) => {
-                    tracing::debug!(addr, "no session: {e:#}");
-                    if e.downcast_ref::<Removed>().is_some() {
-                        self.was_refused(&addr, &e).await;
-                    }
-                }
+                Err(e) if e.is::<Removed>() => self.was_refused(addr, &e).await,
+                Err(e) => stays = self.note_failure(addr, &e),
             }
+            turn += usize::from(!stays);
             tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// Returns whether to try the same server again.
+    fn note_failure(&self, addr: &str, error: &anyhow::Error) -> bool {
+        tracing::debug!(addr, "no session: {error:#}");
+        let (all, mut outage) = (self.addresses(), lock(&self.inner.outage));
+        if let Some(causes) = outage.fail(addr, error.root_cause().to_string(), &all) {
+            tracing::warn!("no server is reachable ({causes}); pods, Services, DNS and Ingress keep their last state");
+        }
+        error.is::<Behind>() && outage.note_behind(&all)
+    }
+
+    fn note_connected(&self, addr: &str) {
+        *lock(&self.inner.current) = addr.to_owned();
+        if lock(&self.inner.outage).end() {
+            tracing::info!("connected to the server at {addr} again");
         }
     }
 
@@ -304,13 +359,14 @@ impl Link {
         let (send, outgoing) = mpsc::channel(64);
         let object = inner.machine.object(&lock(&inner.state));
         let node = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-        let all_behind = inner.behind.load(Ordering::Relaxed) >= 2 * self.servers().len();
-        let revision = if all_behind { 0 } else { inner.tables.borrow().desired.revision };
+        let is_restored = lock(&inner.outage).is_restored(&self.addresses());
+        let revision = if is_restored { 0 } else { inner.tables.borrow().desired.revision };
         let register = pb::Register { node, node_json: object.to_string().into(), revision };
         send.send(pb::FromAgent { message: Some(Up::Register(register)) }).await?;
         let mut client = wire::client(self.channel(addr)?);
         let ended = |status: &tonic::Status| match status.code() {
             tonic::Code::Unauthenticated => Removed(status.message().to_owned()).into(),
+            tonic::Code::OutOfRange => wire::explain(addr, status).context(Behind),
             _ => wire::explain(addr, status),
         };
         let answer = client.session(ReceiverStream::new(outgoing)).await.map_err(|s| ended(&s))?;
@@ -319,20 +375,17 @@ impl Link {
         inner.wake.notify_one();
         let tell = self.clone().tell_all(send);
         let hear = async {
-            let mut hearing = Hearing::default();
+            let (mut hearing, mut is_first) = (Hearing::default(), true);
             loop {
                 match incoming.message().await {
                     Ok(Some(message)) => {
-                        inner.behind.store(0, Ordering::Relaxed);
+                        if std::mem::take(&mut is_first) {
+                            self.note_connected(addr);
+                        }
                         self.hear(&mut hearing, message).context("reading what the server tells")?;
                     }
                     Ok(None) => return Ok(()),
-                    Err(status) => {
-                        if status.code() == tonic::Code::OutOfRange {
-                            inner.behind.fetch_add(1, Ordering::Relaxed);
-                        }
-                        return Err(ended(&status));
-                    }
+                    Err(status) => return Err(ended(&status)),
                 }
             }
         };

@@ -108,7 +108,8 @@ impl Peers for Neighbours {
     fn failed(&self, peer: &str, why: &str) {
         tracing::warn!(
             peer,
-            "a node did not give the layer that it offered, and is not asked for {FAILED_FOR:?}: {why}"
+            "a node did not deliver the layer that it offered, and is skipped for {} s: {why}",
+            FAILED_FOR.as_secs()
         );
         self.left_out().insert(peer.to_owned(), Instant::now() + FAILED_FOR);
     }

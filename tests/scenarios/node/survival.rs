@@ -27,7 +27,16 @@ fn below(dir: &Path) -> Vec<PathBuf> {
 
 /// Those whose directory's path holds `part`.
 fn helpers(node: &Node, part: &str) -> Vec<Pid> {
-    let begin = format!("skiff-pod\0{}/data/", node.local.dir());
+    processes(node, "skiff-pod", part)
+}
+
+/// The pod helpers and the data plane process.
+fn survivors(node: &Node) -> Vec<Pid> {
+    [helpers(node, ""), processes(node, "skiff-dataplane", "")].concat()
+}
+
+fn processes(node: &Node, program: &str, part: &str) -> Vec<Pid> {
+    let begin = format!("{program}\0{}/data/", node.local.dir());
     let is_one = |dir: &PathBuf| {
         std::fs::read_to_string(dir.join("cmdline")).is_ok_and(|its| its.starts_with(&begin) && its.contains(part))
     };
@@ -74,7 +83,7 @@ pub fn cut(node: &Node, how: u32) -> anyhow::Result<()> {
     // SAFETY: the call reads one word, which outlives it.
     ensure!(unsafe { libc::ioctl(disk.as_raw_fd(), EXT4_IOC_SHUTDOWN, &how) } == 0, "the disk goes on");
     drop(disk);
-    end([helpers(node, ""), vec![Pid::from_raw(node.machine()?)]].concat());
+    end([survivors(node), vec![Pid::from_raw(node.machine()?)]].concat());
     std::fs::remove_file(node.path("machine"))?;
     // With the machine's mounts gone, the kernel shows only what of the path is below its file system's root.
     let end_of_path = format!("/{}/disk", node.local.dir.file_name().unwrap_or_default().display());
@@ -83,7 +92,7 @@ pub fn cut(node: &Node, how: u32) -> anyhow::Result<()> {
     };
     wait_until("the disk is let go", || {
         // One that was only just forked had no name yet.
-        end(helpers(node, ""));
+        end(survivors(node));
         Ok(!below(Path::new("/sys/block")).iter().any(has_it))
     })?;
     // They would have gone with the kernel.

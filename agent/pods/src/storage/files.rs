@@ -168,6 +168,9 @@ pub fn resolver(spec: &PodSpec, namespace: &str, cluster_dns: &[String], domain:
         }
     } else if policy == "None" {
         Resolver::default()
+    } else if host.nameservers.is_empty() {
+        // The host has only loopback resolvers, to which cluster DNS forwards.
+        Resolver { nameservers: cluster_dns.to_vec(), ..host.clone() }
     } else {
         host.clone()
     };
@@ -220,6 +223,14 @@ mod tests {
             json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["1.1.1.1"], "searches": ["x"], "options": [{"name": "ndots", "value": "2"}]}}),
             "nameserver 1.1.1.1\nsearch x\noptions ndots:2\n",
         );
+    }
+
+    #[test]
+    fn a_pod_reaches_the_hosts_loopback_resolver_through_cluster_dns() {
+        let host = Resolver::parse("nameserver 127.0.0.1\nsearch lan\n");
+        let spec = PodSpec { dns_policy: Some("Default".into()), ..PodSpec::default() };
+        let text = resolver(&spec, "n", &["10.43.0.10".into()], "cluster.local", &host).text();
+        assert_eq!(text, "nameserver 10.43.0.10\nsearch lan\n");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! What this node serves to the outside, as it follows from the tables: which requests go to which pods, and with which certificates.
 
-use super::tables::Tables;
+use crate::agent::tables::Tables;
 use k8s_openapi::api::core::v1::{Secret, Service, ServicePort};
 use skiff_api::ingress;
 use skiff_ingress::certificates::Pair;
@@ -43,7 +43,7 @@ fn serves(tables: &Tables, node: &str) -> bool {
     node.is_some_and(|node| !ingress::ports(node).is_empty())
 }
 
-fn pair(secret: &Secret) -> Option<Pair> {
+pub fn pair(secret: &Secret) -> Option<Pair> {
     let part = |name: &str| secret.data.as_ref()?.get(name).map(|bytes| bytes.0.clone());
     Some(Pair { certificate: part("tls.crt")?, key: part("tls.key")? })
 }

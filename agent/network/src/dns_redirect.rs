@@ -1,0 +1,76 @@
+//! Redirects port 53 of the cluster DNS address to another port, for a host where a resolver holds port 53 of every address.
+//!
+//! The rules have a table of their own, because the process that serves DNS maintains them, also while no agent runs.
+
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::Result;
+use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1};
+use skiff_netlink::octets;
+
+use crate::config::Protocol;
+
+const TABLE: &str = "skiff-dns";
+const DNS_PORT: u16 = 53;
+/// After the table `skiff`: a translation ends the NAT hook, and that table drops forged sources there.
+const PRIORITY: i32 = -99;
+
+/// The rules stay in the kernel when this is dropped.
+pub struct DnsRedirect {
+    nft: Nft,
+    to: SocketAddr,
+}
+
+impl DnsRedirect {
+    /// Leads port 53 of the address of `to` to its port.
+    pub fn install(to: SocketAddr) -> Result<DnsRedirect> {
+        let mut redirect = DnsRedirect { nft: Nft::open()?, to };
+        redirect.write()?;
+        Ok(redirect)
+    }
+
+    /// Removes the rules that an earlier process installed, if there are any.
+    pub fn remove(ip: IpAddr) -> Result<()> {
+        if let Some(mut nft) = Nft::open_if_there()?
+            && nft.has_table(Family::of(ip), TABLE)?
+        {
+            nft.drop_table(Family::of(ip), TABLE)?;
+        }
+        Ok(())
+    }
+
+    /// Restores the table if it was deleted, and returns whether it was.
+    pub fn repair(&mut self) -> Result<bool> {
+        let is_missing = !self.nft.has_table(Family::of(self.to.ip()), TABLE)?;
+        if is_missing {
+            self.write()?;
+        }
+        Ok(is_missing)
+    }
+
+    fn write(&mut self) -> Result<()> {
+        let (ip, family) = (self.to.ip(), Family::of(self.to.ip()));
+        let (mut batch, port_register) = (Batch::new(family, TABLE), family.behind(REG_1));
+        batch.add_table();
+        batch.delete_table();
+        batch.add_table();
+        for (name, number) in [("prerouting", 0), ("output", 3)] {
+            let hook = Hook { kind: Kind::Nat, number, priority: PRIORITY, device: None, drop: false };
+            batch.add_chain(&Chain { name: name.to_owned(), hook: Some(hook) });
+            for protocol in [Protocol::Udp, Protocol::Tcp] {
+                let mut rule = Expr::address_is(Load::Destination, ip);
+                rule.extend([
+                    Expr::Load(Load::Protocol, REG_1),
+                    Expr::Equal(REG_1, vec![protocol.number()]),
+                    Expr::Load(Load::DestinationPort, REG_1),
+                    Expr::Equal(REG_1, DNS_PORT.to_be_bytes().to_vec()),
+                    Expr::Put(REG_1, octets(ip)),
+                    Expr::Put(port_register, self.to.port().to_be_bytes().to_vec()),
+                    Expr::DestinationNat { address: REG_1, port: port_register },
+                ]);
+                batch.add_rule(name, &rule);
+            }
+        }
+        Ok(self.nft.commit("redirect cluster DNS", batch)?)
+    }
+}

@@ -1,0 +1,100 @@
+//! Cluster DNS in the data plane process: its sockets and its upstream resolvers.
+//!
+//! Linux allows no listener on one address while another program, such as dnsmasq, holds the same port on the wildcard address. DNS then
+//! listens on [`FALLBACK_PORT`], and nftables redirects port 53 there.
+
+use super::protocol::Config;
+use anyhow::Context as _;
+use nix::sys::socket::SockType;
+use skiff_dns::{Server, Upstream, Zone};
+use skiff_ingress::{Registration, Sockets};
+use skiff_network::dns_redirect::DnsRedirect;
+use std::io;
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const DNS_PORT: u16 = 53;
+/// A privileged port that nothing uses, so no local user can occupy it.
+const FALLBACK_PORT: u16 = 54;
+/// A process that has just exited may hold port 53 a moment longer, so the port is tried this often before the fallback.
+const ATTEMPTS: u32 = 10;
+const ATTEMPT_EVERY: Duration = Duration::from_millis(50);
+
+pub struct Dns {
+    pub server: Server,
+    redirect: Option<DnsRedirect>,
+    ip: IpAddr,
+    configured: Vec<Upstream>,
+    registrations: Vec<Registration>,
+}
+
+impl Dns {
+    pub async fn start(config: &Config, sockets: &Sockets, zone: watch::Receiver<Arc<Zone>>) -> anyhow::Result<Dns> {
+        let (udp, tcp) = open(config.dns_ip, sockets).await?;
+        udp.set_nonblocking(true)?;
+        tcp.set_nonblocking(true)?;
+        let (ip, address) = (config.dns_ip, udp.local_addr()?);
+        let redirect = if address.port() == DNS_PORT {
+            let _ = DnsRedirect::remove(ip).inspect_err(|e| tracing::warn!("cannot remove the DNS redirect: {e:#}"));
+            None
+        } else {
+            let redirect = DnsRedirect::install(address).context("port 53 is taken and cannot be redirected")?;
+            tracing::info!("another program holds port {DNS_PORT}, so cluster DNS is redirected to {address}");
+            Some(redirect)
+        };
+        let registrations = vec![sockets.register(&udp)?, sockets.register(&tcp)?];
+        let configured: Vec<_> = config.dns_upstreams.iter().flat_map(|text| text.parse()).collect();
+        let bound = vec![(udp.try_into()?, tcp.try_into()?)];
+        let server = Server::start_on(bound, upstreams(&configured, ip), zone);
+        Ok(Dns { server, redirect, ip, configured, registrations })
+    }
+
+    /// Repairs the redirect, and picks up changes of the host's resolv.conf.
+    pub fn maintain(&mut self) {
+        match self.redirect.as_mut().map(DnsRedirect::repair) {
+            Some(Ok(true)) => {
+                tracing::warn!("repaired the nftables table skiff-dns, which another program had deleted")
+            }
+            Some(Err(error)) => tracing::debug!("cannot check the DNS redirect: {error:#}"),
+            Some(Ok(false)) | None => {}
+        }
+        let upstreams = upstreams(&self.configured, self.ip);
+        if self.server.set_upstreams(&upstreams) {
+            let list: Vec<_> = upstreams.iter().map(|one| one.address().to_string()).collect();
+            tracing::info!("resolv.conf changed: cluster DNS forwards to [{}]", list.join(", "));
+        }
+    }
+
+    pub async fn drain(mut self) {
+        self.registrations.clear();
+        self.server.drain().await;
+    }
+}
+
+/// The resolvers of `--dns-upstream`, and the host's unless one of those covers all domains.
+fn upstreams(configured: &[Upstream], own: IpAddr) -> Vec<Upstream> {
+    let mut upstreams = configured.to_vec();
+    if !configured.iter().any(Upstream::is_general) {
+        upstreams.extend(skiff_dns::host_upstreams(Some(own)).into_iter().map(Upstream::from));
+    }
+    upstreams
+}
+
+async fn open(ip: IpAddr, sockets: &Sockets) -> io::Result<(UdpSocket, TcpListener)> {
+    let [standard, fallback] = [DNS_PORT, FALLBACK_PORT].map(|port| SocketAddr::new(ip, port));
+    let claim = |address| sockets.claim(SockType::Datagram, address).zip(sockets.claim(SockType::Stream, address));
+    if let Some((udp, tcp)) = claim(standard).or_else(|| claim(fallback)) {
+        return Ok((udp.into(), tcp.into()));
+    }
+    let bind = |address| io::Result::Ok((UdpSocket::bind(address)?, TcpListener::bind(address)?));
+    for _ in 0..ATTEMPTS {
+        match bind(standard) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+            bound => return bound,
+        }
+        tokio::time::sleep(ATTEMPT_EVERY).await;
+    }
+    bind(fallback)
+}

@@ -1,0 +1,80 @@
+//! Tracks failed sessions since the last one that worked: when to log that no server is reachable, and when to accept an older state. Pure.
+
+use std::collections::BTreeMap;
+
+/// How often servers must report an older state than the node's before it is taken for a restored backup.
+const BEHIND_MIN: usize = 2;
+
+#[derive(Default)]
+pub struct Outage {
+    /// The last error by address.
+    causes: BTreeMap<String, String>,
+    failures: usize,
+    behind: usize,
+    is_logged: bool,
+}
+
+impl Outage {
+    /// Records a failure at `server`, one of `all`. Returns the addresses and their errors once, when every server has failed.
+    pub fn fail(&mut self, server: &str, cause: String, all: &[String]) -> Option<String> {
+        self.causes.insert(server.into(), cause);
+        self.failures += 1;
+        // The first failure may only be the end of the previous session.
+        if self.is_logged || self.failures <= all.len() || !self.covers(all) {
+            return None;
+        }
+        self.is_logged = true;
+        let causes: Vec<_> = all.iter().filter_map(|one| Some(format!("{one}: {}", self.causes.get(one)?))).collect();
+        Some(causes.join("; "))
+    }
+
+    /// Records that a server has a quorum but an older state than this node. Returns whether to try that server again next.
+    pub fn note_behind(&mut self, all: &[String]) -> bool {
+        self.behind += 1;
+        self.behind <= BEHIND_MIN && self.covers(all)
+    }
+
+    /// Whether the cluster went back in time: servers stay behind, and none has anything newer.
+    pub fn is_restored(&self, all: &[String]) -> bool {
+        self.behind >= BEHIND_MIN && self.covers(all)
+    }
+
+    /// A session works. Returns whether the outage had been logged.
+    pub fn end(&mut self) -> bool {
+        std::mem::take(self).is_logged
+    }
+
+    fn covers(&self, all: &[String]) -> bool {
+        all.iter().all(|server| self.causes.contains_key(server))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_is_logged_once_when_every_server_has_failed() {
+        let (mut outage, all) = (Outage::default(), ["a".to_owned(), "b".to_owned()]);
+        assert_eq!(outage.fail("a", "closed".into(), &all), None);
+        assert!(!outage.end(), "a failover to another server is no outage");
+        assert_eq!(outage.fail("b", "closed".into(), &all), None);
+        assert_eq!(outage.fail("a", "timed out".into(), &all), None);
+        assert_eq!(outage.fail("b", "refused".into(), &all).as_deref(), Some("a: timed out; b: refused"));
+        assert_eq!(outage.fail("a", "refused".into(), &all), None);
+        assert!(outage.end() && !outage.end());
+    }
+
+    #[test]
+    fn an_older_state_is_accepted_only_when_no_server_has_a_newer_one() {
+        let (mut outage, all) = (Outage::default(), ["restored".to_owned(), "dead".to_owned()]);
+        for _ in 0..BEHIND_MIN {
+            outage.fail("restored", "behind".into(), &all);
+            assert!(!outage.note_behind(&all) && !outage.is_restored(&all), "the other one has not been tried");
+        }
+        outage.fail("dead", "timed out".into(), &all);
+        assert!(outage.is_restored(&all));
+        outage.end();
+        assert!(!outage.is_restored(&all));
+    }
+}
