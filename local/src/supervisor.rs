@@ -84,6 +84,7 @@ fn prepare(path: &Path) -> Result<(tokio::runtime::Runtime, Supervisor, Doors)> 
     let mut switch = Switch::new(subnet)?;
     if spec.uplink {
         switch.add_uplink(&spec.instance).context("connect the local cluster to this machine's network")?;
+        skiff_network::firewall::start_for_uplink(&spec.instance, subnet)?;
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
     let doors = runtime.block_on(open_doors(&spec))?;

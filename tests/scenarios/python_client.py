@@ -4,7 +4,6 @@ Run by python_client.rs with a kubeconfig in KUBECONFIG; it ends with 0 and says
 """
 
 import json
-import socket
 import threading
 import time
 
@@ -136,7 +135,7 @@ def forwards():
     try:
         nobody.sendall(b"x")
         assert nobody.recv(1) == b""
-    except (ConnectionError, socket.error):
+    except (OSError, ConnectionError):
         pass
     until("the refusal is told", lambda: closed.error(9))
 
