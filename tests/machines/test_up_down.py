@@ -5,10 +5,10 @@ import sys
 
 import pytest
 
-from bench import IMAGE, KUBECTL, wait_until
+from bench import GATEWAY, IMAGE, KUBECTL, wait_until
 
 FOLDER = "/var/lib/skiff/local"
-# Resolves every name to 127.0.0.9, where nothing listens.
+# Listens at its first argument, and resolves every name to its second.
 STUB_RESOLVER = """
 import socket, sys
 server = socket.socket(type=socket.SOCK_DGRAM)
@@ -16,7 +16,7 @@ server.bind((sys.argv[1], 53))
 while True:
     query, client = server.recvfrom(512)
     question = query[12 : query.index(0, 12) + 5]
-    record = bytes.fromhex("c00c 0001 0001 00000001 0004 7f000009") if question[-3] == 1 else b""
+    record = bytes.fromhex("c00c 0001 0001 00000001 0004") + socket.inet_aton(sys.argv[2]) if question[-3] == 1 else b""
     server.sendto(query[:2] + bytes([0x81, 0x80, 0, 1, 0, bool(record), 0, 0, 0, 0]) + question + record, client)
 """
 
@@ -73,20 +73,21 @@ def test_shape_and_port_survive_growth_and_reboot(laptop):
     assert not (laptop.data_dir / "local").exists()
 
 
-def test_nodes_and_pods_use_a_loopback_resolver(bench, laptop):
+def test_nodes_and_pods_use_a_loopback_resolver_and_pass_the_firewall(bench, laptop):
     laptop.resolv_conf.write_text("nameserver 127.0.0.53\n")
-    laptop.spawn(sys.executable, "-c", STUB_RESOLVER, "127.0.0.53")
+    laptop.spawn(sys.executable, "-c", STUB_RESOLVER, "127.0.0.53", GATEWAY)
+    laptop.run("nft", "table ip filter { chain FORWARD { type filter hook forward priority 0; policy drop; }; }")
     laptop.skiff("up", "--agents", "1")
     kubectl(laptop, "run", "pull", "--image", "registry.test/app:1")
     failure = wait_until("the pull fails", lambda: kubectl(laptop, "get", "events", "--field-selector=reason=Failed"))
-    assert "refused" in failure.lower(), "the name resolves, and nothing listens at its address"
+    assert "refused" in failure.lower(), "the request reaches the gateway, where nothing listens"
 
     laptop.skiff("image", "import", bench.image())
     for policy in ("ClusterFirst", "Default"):
         pod, overrides = policy.lower(), f'{{"spec": {{"dnsPolicy": "{policy}"}}}}'
         kubectl(laptop, "run", pod, "--image", IMAGE, "--overrides", overrides, "--", "sleep", "1000")
         lookup = ("exec", pod, "--", "nslookup", "-type=a", "registry.test.")
-        wait_until(f"{pod} resolves", lambda lookup=lookup: "127.0.0.9" in kubectl(laptop, *lookup))
+        wait_until(f"{pod} resolves", lambda lookup=lookup: GATEWAY in kubectl(laptop, *lookup))
 
 
 def test_cluster_of_the_previous_release_is_recognised(laptop):
