@@ -11,7 +11,7 @@ use skiff_netlink::netns;
 use skiff_network::encrypted::UDP_PORT;
 use skiff_network::{Network, Overlay, Peer, Protocol};
 
-use crate::nodes::{Node, ask, config, may_run, of_families, pair, peer, pod, serve, sh, two_nodes, until};
+use crate::nodes::{Node, ask, config, of_families, pair, peer, pod, serve, sh, two_nodes, until};
 use crate::{SERVICE, SERVICE6, service};
 
 const SECRET: &str = "attack-at-dawn";
@@ -50,10 +50,8 @@ fn answers(from: &File, to: (IpAddr, u16)) {
 }
 
 #[tokio::test]
+#[ignore = "needs root and nft"]
 async fn the_wire_carries_no_plaintext_whatever_is_missing() {
-    if !may_run("the_wire_carries_no_plaintext_whatever_is_missing") {
-        return;
-    }
     let [one, two] = two_nodes("sealed", Overlay::Wireguard).await;
     sh(&one.namespace, "ip route add default via 172.31.9.2; ip route add default via fd31::2");
     let uplink = || skiff_netlink::route::Rt::open().unwrap().link("up0").unwrap().unwrap().mac.unwrap();
@@ -108,10 +106,8 @@ async fn the_wire_carries_no_plaintext_whatever_is_missing() {
 }
 
 #[tokio::test]
+#[ignore = "needs root and nft"]
 async fn no_service_leads_in_from_the_wire_also_after_a_flush() {
-    if !may_run("no_service_leads_in_from_the_wire") {
-        return;
-    }
     let [one, two] = two_nodes("flushed", Overlay::Wireguard).await;
     let web = pod(&one, "web", vec![]).await;
     serve(&web.namespace, 8080, SECRET);
@@ -131,14 +127,8 @@ impl Drop for Foreign {
 }
 
 #[tokio::test]
+#[ignore = "needs root, wireguard-go and wireguard-tools"]
 async fn wireguard_go_understands_us() {
-    if !may_run("wireguard_go_understands_us") {
-        return;
-    }
-    if ["wireguard-go", "wg"].iter().any(|program| Command::new(program).arg("--version").output().is_err()) {
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "install wireguard-go and wireguard-tools");
-        return eprintln!("skipped: it needs wireguard-go and wireguard-tools");
-    }
     let [one, two] = of_families("foreign", Overlay::Wireguard, "6", "4").await;
     two.network.teardown().await.unwrap();
     let device = format!("go{}", std::process::id());
@@ -196,8 +186,7 @@ async fn black_hole(overlay: Overlay, mtu: u32) {
 }
 
 #[tokio::test]
+#[ignore = "needs root and nft"]
 async fn a_black_hole_is_measured_and_pods_are_told() {
-    if may_run("a_black_hole_is_measured_and_pods_are_told") {
-        tokio::join!(black_hole(Overlay::Auto, 1400), black_hole(Overlay::Vxlan, 1350));
-    }
+    tokio::join!(black_hole(Overlay::Auto, 1400), black_hole(Overlay::Vxlan, 1350));
 }

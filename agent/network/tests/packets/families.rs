@@ -9,15 +9,13 @@ use skiff_network::policies::allowed::{Peers, Ports};
 use skiff_network::policies::state::Isolation;
 use skiff_network::{HostPort, Overlay, Protocol};
 
-use crate::nodes::{ask, may_run, of_families, pod, serve, two_nodes};
+use crate::nodes::{ask, of_families, pod, serve, two_nodes};
 use crate::policies::{allowed, group, policies, tcp};
 use crate::{SERVICE6, service};
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn policies_hold_in_each_family() {
-    if !may_run("policies_hold_in_each_family") {
-        return;
-    }
     let [one, two] = two_nodes("both", Overlay::Auto).await;
     let (a, c) = (pod(&one, "pod-a", vec![]).await, pod(&two, "pod-c", vec![]).await);
     let [of_a, of_c] = [&one, &two].map(|node| node.network.pods().remove(0).ips);
@@ -50,10 +48,8 @@ async fn policies_hold_in_each_family() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn host_ports_masquerade_and_flows_of_ipv6() {
-    if !may_run("host_ports_masquerade_and_flows_of_ipv6") {
-        return;
-    }
     let [one, two] = of_families("six", Overlay::Auto, "64", "64").await;
     let port = |host_ip, host_port| HostPort { host_ip, host_port, container_port: 8080, protocol: Protocol::Tcp };
     let a = pod(&one, "pod-a", vec![port(None, 81), port("0.0.0.0".parse().ok(), 82)]).await;

@@ -18,7 +18,7 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nodes::{TestPod, ask, config, may_run, of_families, open, path_of, pod, serve, two_nodes};
+use nodes::{TestPod, ask, config, of_families, open, path_of, pod, serve, two_nodes};
 use skiff_netlink::netns;
 use skiff_netlink::route::{Address, Route, Rt};
 use skiff_network::rules::{Choice, Endpoint, PortKey, ServicePort, ServiceState};
@@ -124,28 +124,24 @@ async fn pods_and_services(test: &str, overlay: Overlay, machines: &str, pods: &
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn pods_and_services_by_routes() {
-    if may_run("pods_and_services_by_routes") {
-        for (machines, pods) in [("4", "4"), ("6", "6"), ("46", "64")] {
-            pods_and_services("routes", Overlay::Auto, machines, pods).await;
-        }
+    for (machines, pods) in [("4", "4"), ("6", "6"), ("46", "64")] {
+        pods_and_services("routes", Overlay::Auto, machines, pods).await;
     }
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn pods_and_services_by_vxlan() {
-    if may_run("pods_and_services_by_vxlan") {
-        for (machines, pods) in [("4", "4"), ("6", "6"), ("4", "64"), ("6", "46")] {
-            pods_and_services("vxlan", Overlay::Vxlan, machines, pods).await;
-        }
+    for (machines, pods) in [("4", "4"), ("6", "6"), ("4", "64"), ("6", "46")] {
+        pods_and_services("vxlan", Overlay::Vxlan, machines, pods).await;
     }
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_restart_finds_pods_and_rules() {
-    if !may_run("a_restart_finds_pods_and_rules") {
-        return;
-    }
     let [one, two] = two_nodes("restart", Overlay::Auto).await;
     let port = HostPort { host_ip: None, host_port: 8081, container_port: 8080, protocol: Protocol::Tcp };
     let a = pod(&one, "pod-a", vec![port.clone()]).await;
@@ -183,10 +179,8 @@ async fn a_restart_finds_pods_and_rules() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn what_leaves_the_cluster_is_masqueraded() {
-    if !may_run("what_leaves_the_cluster_is_masqueraded") {
-        return;
-    }
     let [one, two] = two_nodes("masquerade", Overlay::Auto).await;
     let a = pod(&one, "pod-a", vec![]).await;
     // A stranger beyond node two, which knows nothing of pods: reached by an address of its own.
@@ -230,10 +224,8 @@ fn ask_from(namespace: &File, port: u16, to: (IpAddr, u16)) -> std::io::Result<S
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs root"]
 async fn a_port_that_was_used_towards_a_dead_endpoint_is_good_again() {
-    if !may_run("a_port_that_was_used_towards_a_dead_endpoint_is_good_again") {
-        return;
-    }
     let [one, two] = two_nodes("reuse", Overlay::Auto).await;
     let (a, b) = (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await);
     serve(&b.namespace, 8080, "b");
@@ -250,10 +242,8 @@ async fn a_port_that_was_used_towards_a_dead_endpoint_is_good_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs root"]
 async fn connections_end_with_their_pod_and_leave_their_ports_good() {
-    if !may_run("connections_end_with_their_pod_and_leave_their_ports_good") {
-        return;
-    }
     let [one, two] = two_nodes("departed", Overlay::Auto).await;
     let (client, heir) = (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await);
     serve(&heir.namespace, 8080, "heir");
@@ -279,10 +269,8 @@ async fn connections_end_with_their_pod_and_leave_their_ports_good() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn udp_follows_its_endpoints_and_dns_stays_here() {
-    if !may_run("udp_follows_its_endpoints_and_dns_stays_here") {
-        return;
-    }
     let [one, two] = two_nodes("udp", Overlay::Auto).await;
     let (a, b, c) =
         (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await, pod(&one, "pod-c", vec![]).await);

@@ -7,7 +7,7 @@ use skiff_netlink::netns;
 use skiff_network::rules::{Choice, Endpoint, PortKey, ServicePort};
 use skiff_network::{Overlay, Protocol, ServiceState};
 
-use crate::nodes::{Node, may_run, pod, serve, two_nodes};
+use crate::nodes::{Node, pod, serve, two_nodes};
 use crate::tally;
 
 fn address(number: u16) -> IpAddr {
@@ -28,10 +28,8 @@ fn nft(node: &Node, words: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs root and nft"]
 async fn ten_thousand_services() {
-    if !may_run("ten_thousand_services") {
-        return;
-    }
     let [one, _two] = two_nodes("thousands", Overlay::Auto).await;
     let (a, b) = (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await);
     (1..=40).for_each(|port| serve(&b.namespace, port, &port.to_string()));
@@ -47,11 +45,8 @@ async fn ten_thousand_services() {
 }
 
 #[tokio::test]
+#[ignore = "needs root and nft"]
 async fn nft_reads_our_table_and_finds_its_own_untouched() {
-    if !may_run("nft_reads_our_table") || Command::new("nft").arg("-v").output().is_err() {
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "nft is missing");
-        return eprintln!("skipped: it needs nft (nftables)");
-    }
     let [one, _two] = two_nodes("judged", Overlay::Auto).await;
     nft(&one, "add table ip theirs; add chain ip theirs services; add rule ip theirs services tcp dport 9 drop");
     let (theirs, mut state) = (nft(&one, "list table ip theirs"), ServiceState::default());

@@ -14,16 +14,6 @@ use skiff_network::encrypted::keys::{Pair, verified};
 use skiff_network::policies::state::{Isolation, Policies};
 use skiff_network::{Config, HostPort, Network, Overlay, Peer, Ranges, Wishes};
 
-/// Whether this process may make namespaces; when not, says so, and in CI fails.
-pub fn may_run(name: &str) -> bool {
-    let root = nix::unistd::geteuid().is_root();
-    if !root {
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "{name} needs root");
-        eprintln!("{name}: skipped, it needs root");
-    }
-    root
-}
-
 pub struct Node {
     pub namespace: File,
     pub network: Network,

@@ -13,7 +13,7 @@ use skiff_network::policies::allowed::{Allowed, Line, Peers, Ports};
 use skiff_network::policies::state::{Isolation, Member, Policies};
 use skiff_network::{Network, Overlay, Protocol};
 
-use crate::nodes::{TestPod, ask, config, may_run, open, path_of, pod, serve, two_nodes};
+use crate::nodes::{TestPod, ask, config, open, path_of, pod, serve, two_nodes};
 use crate::{SERVICE, service};
 
 /// What is dropped is not answered; what passes here is answered within a millisecond or some.
@@ -60,10 +60,8 @@ pub fn policies(isolation: Isolation, members: &[&str]) -> Policies {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn what_may_reach_a_pod() {
-    if !may_run("what_may_reach_a_pod") {
-        return;
-    }
     let [one, two] = two_nodes("ingress", Overlay::Auto).await;
     let (a, b, c) =
         (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await, pod(&two, "pod-c", vec![]).await);
@@ -120,10 +118,8 @@ async fn what_may_reach_a_pod() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn where_a_pod_may_go() {
-    if !may_run("where_a_pod_may_go") {
-        return;
-    }
     let [one, two] = two_nodes("egress", Overlay::Auto).await;
     let (a, b, c) =
         (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await, pod(&two, "pod-c", vec![]).await);
@@ -174,10 +170,8 @@ async fn where_a_pod_may_go() {
 
 /// Peers are known by their addresses, so nobody may send by another's.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_pod_sends_by_its_own_address_only() {
-    if !may_run("a_pod_sends_by_its_own_address_only") {
-        return;
-    }
     let [one, two] = two_nodes("spoofed", Overlay::Auto).await;
     let (a, b, c) =
         (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await, pod(&two, "pod-c", vec![]).await);
@@ -209,10 +203,8 @@ async fn a_pod_sends_by_its_own_address_only() {
 
 /// Nothing passes before it is known what isolates a pod; and an agent that begins anew takes over what held.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn no_door_is_open_before_it_is_known() {
-    if !may_run("no_door_is_open_before_it_is_known") {
-        return;
-    }
     let [one, two] = two_nodes("closed", Overlay::Auto).await;
     let (a, b) = (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await);
     serve(&a.namespace, 80, "a");
@@ -247,10 +239,8 @@ async fn no_door_is_open_before_it_is_known() {
 
 /// More than anybody writes: the kernel takes it in, and what it says holds.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_thousand_rules_and_many_peers() {
-    if !may_run("a_thousand_rules_and_many_peers") {
-        return;
-    }
     let [one, two] = two_nodes("many", Overlay::Auto).await;
     let (a, b) = (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await);
     serve(&a.namespace, 80, "a");

@@ -8,7 +8,7 @@ use skiff_netlink::netns;
 use skiff_network::policies::state::Isolation;
 use skiff_network::{HostPort, Overlay, Protocol, ServiceState, Wishes};
 
-use crate::nodes::{ask, may_run, of_families, path_of, pod, serve, two_nodes, until};
+use crate::nodes::{ask, of_families, path_of, pod, serve, two_nodes, until};
 use crate::policies::{allowed, policies, tcp};
 use crate::{SERVICE, SERVICE6, service, tally};
 
@@ -31,16 +31,15 @@ fn lose_netfilter() {
 
 /// On a thread of its own, so that no other test loses anything.
 fn without_nftables(test: impl AsyncFnOnce() + Send + 'static) {
-    if may_run("a test without nftables") {
-        let thread = std::thread::spawn(move || {
-            lose_netfilter();
-            tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test());
-        });
-        thread.join().unwrap();
-    }
+    let thread = std::thread::spawn(move || {
+        lose_netfilter();
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test());
+    });
+    thread.join().unwrap();
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_agent_carries_connections() {
     without_nftables(async || {
         for (family, web) in [("4", (SERVICE, 80)), ("6", (SERVICE6, 80))] {
@@ -71,6 +70,7 @@ fn the_agent_carries_connections() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn datagrams_follow_their_endpoints() {
     without_nftables(async || {
         let [one, two] = two_nodes("relayed-udp", Overlay::Auto).await;
@@ -94,6 +94,7 @@ fn datagrams_follow_their_endpoints() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_isolated_pod_gets_no_network() {
     without_nftables(async || {
         let [one, _two] = two_nodes("relayed-policies", Overlay::Auto).await;

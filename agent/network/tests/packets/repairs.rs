@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use skiff_network::{Overlay, Protocol};
 
-use crate::nodes::{ask, may_run, pod, serve, sh, two_nodes, until};
+use crate::nodes::{ask, pod, serve, sh, two_nodes, until};
 use crate::{SERVICE, SERVICE6, service};
 
 async fn survives(overlay: Overlay, damages: &[(&str, &str)]) {
@@ -33,27 +33,25 @@ async fn survives(overlay: Overlay, damages: &[(&str, &str)]) {
 }
 
 #[tokio::test]
+#[ignore = "needs root and nft"]
 async fn vxlan_is_repaired() {
-    if may_run("vxlan_is_repaired") {
-        let damages = [
-            ("nft flush ruleset", "table ip6 skiff"),
-            ("ip link delete skiff.vx", "device skiff.vx"),
-            ("ip link set skiff.vx down", "device skiff.vx"),
-            ("ip -6 route flush proto 83", "route to fd43::/112"),
-            ("ip -6 address delete fd42:0:0:1::1/128 dev lo", "address fd42:0:0:1::1"),
-            ("echo 0 >/proc/sys/net/ipv6/conf/all/forwarding", "sysctl net.ipv6.conf.all.forwarding"),
-        ];
-        survives(Overlay::Vxlan, &damages).await;
-    }
+    let damages = [
+        ("nft flush ruleset", "table ip6 skiff"),
+        ("ip link delete skiff.vx", "device skiff.vx"),
+        ("ip link set skiff.vx down", "device skiff.vx"),
+        ("ip -6 route flush proto 83", "route to fd43::/112"),
+        ("ip -6 address delete fd42:0:0:1::1/128 dev lo", "address fd42:0:0:1::1"),
+        ("echo 0 >/proc/sys/net/ipv6/conf/all/forwarding", "sysctl net.ipv6.conf.all.forwarding"),
+    ];
+    survives(Overlay::Vxlan, &damages).await;
 }
 
 #[tokio::test]
+#[ignore = "needs root and nft"]
 async fn wireguard_and_its_guard_are_repaired() {
-    if may_run("wireguard_and_its_guard_are_repaired") {
-        let damages = [
-            ("nft flush chain ip skiff-encrypted out", "table ip skiff-encrypted"),
-            ("ip link delete skiff.wg", "device skiff.wg"),
-        ];
-        survives(Overlay::Wireguard, &damages).await;
-    }
+    let damages = [
+        ("nft flush chain ip skiff-encrypted out", "table ip skiff-encrypted"),
+        ("ip link delete skiff.wg", "device skiff.wg"),
+    ];
+    survives(Overlay::Wireguard, &damages).await;
 }

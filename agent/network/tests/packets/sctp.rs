@@ -14,7 +14,7 @@ use skiff_network::policies::allowed::Ports;
 use skiff_network::policies::state::Isolation;
 use skiff_network::{Overlay, Protocol};
 
-use crate::nodes::{may_run, pod, two_nodes};
+use crate::nodes::{pod, two_nodes};
 use crate::policies::{allowed, group, policies};
 use crate::{SERVICE, service};
 
@@ -35,9 +35,6 @@ fn reaches_the_service(from: &File) -> bool {
 #[tokio::test]
 #[ignore = "it needs a kernel with SCTP: tests/other-kernel/tests runs it"]
 async fn associations_are_led_and_refused() {
-    if !may_run("associations_are_led_and_refused") {
-        return;
-    }
     open().expect("a kernel with SCTP");
     let [one, two] = two_nodes("sctp", Overlay::Auto).await;
     let (a, b) = (pod(&one, "pod-a", vec![]).await, pod(&two, "pod-b", vec![]).await);

@@ -8,14 +8,12 @@ use skiff_netlink::netns;
 use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1, Verdict};
 use skiff_network::{Overlay, Protocol, Wishes};
 
-use crate::nodes::{TestPod, ask, may_run, of_families, pod, serve, two_nodes, wishing};
+use crate::nodes::{TestPod, ask, of_families, pod, serve, two_nodes, wishing};
 use crate::{SERVICE, service};
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_client_keeps_its_endpoint_until_it_stays_away() {
-    if !may_run("a_client_keeps_its_endpoint_until_it_stays_away") {
-        return;
-    }
     let [one, _two] = two_nodes("sticky", Overlay::Auto).await;
     let (client, a, b) =
         (pod(&one, "client", vec![]).await, pod(&one, "a", vec![]).await, pod(&one, "b", vec![]).await);
@@ -36,10 +34,8 @@ async fn a_client_keeps_its_endpoint_until_it_stays_away() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_pod_is_held_to_its_bandwidth_and_is_no_router() {
-    if !may_run("a_pod_is_held_to_its_bandwidth_and_is_no_router") {
-        return;
-    }
     let [one, _two] = of_families("rates", Overlay::Auto, "4", "4").await;
     let wishes = Wishes { ingress_bandwidth: Some(16_000_000), egress_bandwidth: Some(8_000_000), ..Wishes::default() };
     let (free, held) = (pod(&one, "free", vec![]).await, wishing(&one, "held", wishes).await);
@@ -62,10 +58,8 @@ async fn a_pod_is_held_to_its_bandwidth_and_is_no_router() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_broken_way_is_named_with_its_cause() {
-    if !may_run("a_broken_way_is_named_with_its_cause") {
-        return;
-    }
     let [one, two] = of_families("probes", Overlay::Vxlan, "4", "46").await;
     let check = async |expect: &str| {
         let found = one.network.probe().await.unwrap();
@@ -90,10 +84,8 @@ async fn a_broken_way_is_named_with_its_cause() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn neighbours_are_told_of_an_address_that_moves_here() {
-    if !may_run("neighbours_are_told_of_an_address_that_moves_here") {
-        return;
-    }
     let [one, two] = two_nodes("announce", Overlay::Auto).await;
     let ip = |at: &crate::nodes::Node, words: &str| {
         let run = || std::process::Command::new("ip").args(words.split(' ')).output().unwrap().stdout;

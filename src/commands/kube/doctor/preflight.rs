@@ -41,14 +41,14 @@ pub fn run(options: &Options, report: &mut Report) -> String {
     };
     let failure = |outcome: anyhow::Result<()>| outcome.err().map(|error| format!("{error:#}")).into_iter().collect();
     check("cgroup controllers, disk space and inodes", crate::agent::checkup::host_faults(dir));
-    let pairs = options
-        .cluster_cidr
-        .iter()
-        .flat_map(|pods| options.service_cidr.iter().map(move |services| (*pods, *services)));
-    let conflict = pairs.into_iter().try_for_each(|(pods, services)| skiff_network::check_ranges(pods, services));
-    check("the pod and Service ranges conflict with no route", failure(conflict));
     if is_root {
         check("running as root", Vec::new());
+        let pairs = options
+            .cluster_cidr
+            .iter()
+            .flat_map(|pods| options.service_cidr.iter().map(move |services| (*pods, *services)));
+        let conflict = pairs.into_iter().try_for_each(|(pods, services)| skiff_network::check_ranges(pods, services));
+        check("the pod and Service ranges conflict with no route", failure(conflict));
         check(&format!("overlayfs on {}", dir.display()), failure(overlay(dir)));
         check("network namespaces, veth, nftables and VXLAN", failure(skiff_network::preflight::kernel_support()));
         check(
@@ -57,7 +57,7 @@ pub fn run(options: &Options, report: &mut Report) -> String {
         );
     } else {
         check("running as root", vec!["Skiff needs root: run this command with sudo".into()]);
-        report.untested.push("overlayfs, nftables and ports: these checks need root".into());
+        report.untested.push("ranges, overlayfs, nftables and ports: these checks need root".into());
     }
     "preflight check of this host".into()
 }
