@@ -36,6 +36,8 @@ pub const ELSEWHERE: &[(&str, &[&str])] = &[
     ("runtime/src/image/distribution.rs", &["errors"]),
     ("src/commands/bench/containers.rs", &[]),
     ("src/agent/streams.rs", &["Width", "Height"]),
+    // The kubelet's configuration.
+    ("src/commands/kube/doctor/from_pods.rs", &["kubeletconfig.clusterDomain"]),
     // The kubelet's summary.
     ("src/agent/kubelet/io.rs", &[]),
     // Snapshots of volumes, whose kinds users define.
