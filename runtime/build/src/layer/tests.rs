@@ -7,15 +7,10 @@ use std::os::unix::fs::{chown, symlink};
 struct Upper(PathBuf);
 
 impl Upper {
-    fn new(name: &str) -> Option<Upper> {
-        if !nix::unistd::Uid::effective().is_root() {
-            assert!(std::env::var_os("CI").is_none(), "needs root");
-            eprintln!("ignored: needs root to make device nodes");
-            return None;
-        }
+    fn new(name: &str) -> Upper {
         let dir = std::env::temp_dir().join(format!("skiff-layer-{name}-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
-        Some(Upper(dir))
+        Upper(dir)
     }
 
     fn tar(&self, newest: Option<i64>) -> io::Result<Vec<u8>> {
@@ -32,8 +27,9 @@ impl Drop for Upper {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_difference_is_all_that_changed() {
-    let Some(upper) = Upper::new("all") else { return };
+    let upper = Upper::new("all");
     let at = |name: &str| upper.0.join(name);
     for dir in ["old", "new"] {
         fs::create_dir(at(dir)).unwrap();
@@ -80,8 +76,9 @@ fn a_difference_is_all_that_changed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_same_files_are_the_same_bytes() {
-    let (Some(one), Some(other)) = (Upper::new("one"), Upper::new("other")) else { return };
+    let (one, other) = (Upper::new("one"), Upper::new("other"));
     for (upper, names) in [(&one, ["a", "b", "c"]), (&other, ["c", "a", "b"])] {
         for name in names {
             fs::create_dir(upper.0.join(name)).unwrap();
