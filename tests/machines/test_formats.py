@@ -15,7 +15,8 @@ def release(variable):
 
 
 def snapshot(folder):
-    files = (path for path in folder.rglob("*") if path.is_file())
+    # Every start of the store discards its tmp- files; older releases do so before they check the format.
+    files = (path for path in folder.rglob("*") if path.is_file() and not path.name.startswith("tmp-"))
     return {path: (path.stat().st_mode, path.stat().st_size, path.stat().st_mtime_ns) for path in files}
 
 
