@@ -15,6 +15,7 @@ pub mod fleet {
     tonic::include_proto!("skiff.fleet.v1");
 }
 
+pub mod capabilities;
 pub mod news;
 
 /// The etcd v3 API, in the packages that its clients know: `etcd/*.proto`. Generated code refers from one package to another

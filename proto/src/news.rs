@@ -43,12 +43,12 @@ pub struct News {
     pub whole: bool,
 }
 
-/// The messages that tell of these objects: at least one.
-pub fn messages(revision: u64, objects: &[Arc<Encoded>], whole: bool) -> Vec<Objects> {
+/// The messages that carry these objects: at least one, and exactly one unless `chunked`.
+pub fn messages(revision: u64, objects: &[Arc<Encoded>], whole: bool, chunked: bool) -> Vec<Objects> {
     let mut all = vec![Objects { revision, objects: Vec::new(), snapshot: whole, more: false }];
     let mut size = 0;
     for object in objects {
-        if size >= FULL {
+        if chunked && size >= FULL {
             all.push(all[0].clone_empty());
             size = 0;
         }
@@ -102,7 +102,9 @@ mod tests {
             let objects: Vec<Object> = sizes.iter().enumerate().map(object).collect();
             let told: Vec<_> = objects.iter().map(|object| Arc::new(Encoded::from(object.clone()))).collect();
             for whole in [false, true] {
-                let messages = messages(7, &told, whole);
+                let single = messages(7, &told, whole, false);
+                assert_eq!((single.len(), single[0].more, single[0].objects.len()), (1, false, told.len()));
+                let messages = messages(7, &told, whole, true);
                 assert_eq!(messages.len(), expect, "{sizes:?}");
                 let mut hearing = Hearing::default();
                 // As a stream gives them.

@@ -2,6 +2,7 @@
 
 use crate::board::Board;
 use crate::node_api::{NodeApi, NodeApiError, Welcome};
+use skiff_proto::capabilities::CHUNKED_OBJECTS;
 use skiff_proto::fleet as pb;
 use skiff_proto::news;
 use skiff_view::{Key, SharedView};
@@ -59,7 +60,8 @@ pub async fn run(
     sessions.api.register(node.clone(), register.node_json.to_vec()).await?;
     let (pod_cidr, seen_at) = subnet(&sessions.view, &node).await?;
     catch_up(&sessions.board, register.revision.max(seen_at)).await?;
-    let down = tell(&sessions.board, sessions.welcome.clone(), &node, &pod_cidr, &to_agent);
+    let chunked = register.capabilities.iter().any(|capability| capability == CHUNKED_OBJECTS);
+    let down = tell(&sessions.board, sessions.welcome.clone(), &node, &pod_cidr, chunked, &to_agent);
     let up = listen(&*sessions.api, &node, from_agent, &to_agent);
     tokio::select! { result = down => result, result = up => result }
 }
@@ -111,6 +113,7 @@ async fn tell(
     mut welcomes: watch::Receiver<Welcome>,
     node: &str,
     pod_cidr: &str,
+    chunked: bool,
     to_agent: &ToAgent,
 ) -> Result<(), Status> {
     let mut ear = board.listen(node);
@@ -128,7 +131,7 @@ async fn tell(
         mark = Some(told.mark);
         if told.whole || !told.objects.is_empty() || told.revision > told_to && told_at.elapsed() >= PROGRESS {
             (told_to, told_at) = (told.revision, Instant::now());
-            for message in news::messages(told.revision, &told.objects, told.whole) {
+            for message in news::messages(told.revision, &told.objects, told.whole, chunked) {
                 send(to_agent, pb::to_agent::Message::Objects(message)).await?;
             }
         }
@@ -247,7 +250,7 @@ mod tests {
         catch_up(&board, 4).await.unwrap();
         let (send, mut heard) = mpsc::channel(8);
         let (_welcome, welcomes) = watch::channel(Welcome::default());
-        let telling = tokio::spawn(async move { tell(&board, welcomes, "n1", "10.42.0.0/24", &send).await });
+        let telling = tokio::spawn(async move { tell(&board, welcomes, "n1", "10.42.0.0/24", true, &send).await });
         let mut next = async || {
             let message = tokio::time::timeout(PROGRESS * 10, heard.recv()).await.unwrap().unwrap().unwrap();
             match message.message.unwrap() {

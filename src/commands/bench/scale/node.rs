@@ -142,7 +142,8 @@ async fn session(
     let mut door = Some(door);
     let (send, outgoing) = mpsc::channel(64);
     let node_json = identity.object().to_string().into();
-    let register = pb::Register { node: identity.name.clone(), node_json, revision: 0 };
+    let capabilities = skiff_proto::capabilities::of_agent();
+    let register = pb::Register { node: identity.name.clone(), node_json, revision: 0, capabilities };
     send.send(pb::FromAgent { message: Some(Up::Register(register)) }).await?;
     let mut incoming = wire::client(channel).session(ReceiverStream::new(outgoing)).await?.into_inner();
     let mut pods = Pods::default();
