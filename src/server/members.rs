@@ -3,9 +3,15 @@
 //! A server that was taken out is nobody from then on: the others know its key as a removed one (see the store's `role`). It has had the authority's key, though, so
 //! where it may be in wrong hands the authority is exchanged, too.
 
+use super::Shared;
+use crate::agent::wire;
 use skiff_fleet::NodeApiError;
 use skiff_proto::fleet as pb;
-use skiff_store::{Error, Member, MemberChange, MemberId, Store};
+use skiff_store::{Error, Member, MemberChange, MemberId};
+use std::time::Duration;
+
+/// How long a server may take to respond before it is listed as down.
+const RESPONSE_MAX: Duration = Duration::from_secs(2);
 
 fn failed(error: Error) -> NodeApiError {
     match error {
@@ -14,29 +20,55 @@ fn failed(error: Error) -> NodeApiError {
     }
 }
 
-pub async fn list(store: &Store) -> Result<pb::MemberList, NodeApiError> {
-    store.barrier().await.map_err(failed)?;
-    let leader = store.leadership().borrow().leader;
-    let mut members: Vec<_> = store.members().iter().map(|m| record(m, leader)).collect();
+/// The members, each with whether its API responds. Without a quorum the list is this server's own, which is when it is needed most.
+pub async fn list(shared: &Shared) -> pb::MemberList {
+    let store = &shared.store;
+    let is_current = matches!(tokio::time::timeout(RESPONSE_MAX, store.barrier()).await, Ok(Ok(())));
+    let leader = store.leadership().borrow().leader.filter(|_| is_current);
+    let described = store.members().into_iter().map(async |member| {
+        let is_up = member.id == store.id() || responds(shared, &member.client_addr).await;
+        record(&member, leader, is_up)
+    });
+    let mut members = futures_util::future::join_all(described).await;
     members.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(pb::MemberList { members })
+    pb::MemberList { members }
 }
 
-fn record(member: &Member, leader: Option<MemberId>) -> pb::Member {
+/// Whether a server responds to a request at all. Every version serves this one from memory, if only to deny it.
+async fn responds(shared: &Shared, address: &str) -> bool {
+    let Ok(channel) = wire::trusting(address, shared.authority.trust(), Some(&shared.own)) else { return false };
+    let mut client = wire::client(channel);
+    match tokio::time::timeout(RESPONSE_MAX, client.witnesses(pb::NodeNames::default())).await {
+        Ok(Ok(_)) => true,
+        // A status that this side made of a transport error has that as its source.
+        Ok(Err(status)) => std::error::Error::source(&status).is_none(),
+        Err(_) => false,
+    }
+}
+
+fn record(member: &Member, leader: Option<MemberId>, is_up: bool) -> pb::Member {
     let role = match member.learner {
         true => "learner",
         false if Some(member.id) == leader => "leader",
         false => "voter",
     };
-    pb::Member { id: member.id, name: member.name.clone(), api_addr: member.client_addr.clone(), role: role.into() }
+    let status = if is_up { "up" } else { "down" }.into();
+    pb::Member {
+        id: member.id,
+        name: member.name.clone(),
+        api_addr: member.client_addr.clone(),
+        role: role.into(),
+        status,
+    }
 }
 
-pub async fn remove(store: &Store, name: &str) -> Result<pb::MemberList, NodeApiError> {
+pub async fn remove(shared: &Shared, name: &str) -> Result<pb::MemberList, NodeApiError> {
+    let store = &shared.store;
     store.barrier().await.map_err(failed)?;
     let id = find(&store.members(), name).map_err(NodeApiError::Refused)?;
     store.change_members(MemberChange::Remove(id)).await.map_err(failed)?;
     tracing::info!(server = name, "a server was removed from the cluster");
-    list(store).await
+    Ok(list(shared).await)
 }
 
 /// The server of this name or id.

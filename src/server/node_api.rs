@@ -358,13 +358,13 @@ impl NodeApi for NodeClients {
         self.run(|u| async move { images::remove(&u.shared, &reference).await })
     }
     fn members(&self) -> Answer<pb::MemberList> {
-        self.run(|u| async move { members::list(&u.shared.store).await })
+        self.run(|u| async move { Ok(members::list(&u.shared).await) })
     }
     fn rotate_authority(&self, step: String) -> Answer<pb::Rotation> {
         self.run(|u| async move { u.desk.ask(&step, &u.shared.authority).await })
     }
     fn remove_member(&self, name: String) -> Answer<pb::MemberList> {
-        self.run(|u| async move { members::remove(&u.shared.store, &name).await })
+        self.run(|u| async move { members::remove(&u.shared, &name).await })
     }
 }
 

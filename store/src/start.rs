@@ -184,5 +184,6 @@ fn begin(id: MemberId, cluster_id: u64, disk: Arc<dyn Disk>, machine: Machine, i
         incoming: Mutex::default(),
         sending: Default::default(),
         counters: Counters::default(),
+        last_heard_ms: Default::default(),
     }
 }

@@ -1,8 +1,7 @@
 //! The Services that every cluster has: `default/kubernetes`, by which pods find the API, at the first address of the range with the servers behind it; and
 //! `kube-system/kube-dns`, which charts name as their resolver. That one has no endpoints: each node answers its address itself, before any rule for Services.
 //!
-//! Whichever server leads keeps the endpoints: they are the members of the store with the API addresses that these told. A server that
-//! joins or leaves is seen within [`PERIOD`].
+//! The leader maintains the endpoints: the API addresses of the voting members that respond to its Raft heartbeats.
 
 use crate::client::{Client, PatchType, Select};
 use crate::state::State;
@@ -16,10 +15,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the members are looked at, where no change of leadership wakes us earlier.
-const PERIOD: Duration = Duration::from_secs(1);
-/// After this many periods the endpoints are written again, in case somebody took them away.
-const REPAIR_PERIODS: u32 = 30;
+/// How often the members are checked, unless the leadership changes earlier.
+const PERIOD: Duration = Duration::from_millis(250);
+/// A member that is silent for this long is no endpoint.
+const SILENCE_MAX: Duration = Duration::from_millis(1000);
+/// After this many periods the endpoints are written again, in case they were deleted.
+const REPAIR_PERIODS: u32 = 120;
 const SLICES: &str = "kubernetes.io/service-name=kubernetes";
 
 /// Makes the Services where they are missing.
@@ -76,10 +77,14 @@ async fn ensure_api(state: &State, client: &Client) -> Result<(), Status> {
     }
 }
 
-/// Where pods reach the API of every server: what the members told, or this server's own addresses where they told nothing. Sorted.
+/// Where pods reach the API of every live server: what the members told, or this server's own addresses where they told nothing. Sorted.
 fn servers(state: &State) -> Vec<SocketAddr> {
-    let members = state.store.store().members();
-    let told = members.iter().filter(|m| !m.learner).filter_map(|m| m.client_addr.parse().ok());
+    let store = state.store.store();
+    let members = store.members();
+    let told = members
+        .iter()
+        .filter(|m| !m.learner && store.has_heard(m.id, SILENCE_MAX))
+        .filter_map(|m| m.client_addr.parse().ok());
     let mut all: Vec<SocketAddr> = told.collect();
     if all.is_empty() {
         all.clone_from(&state.config.endpoints);
@@ -107,7 +112,7 @@ pub async fn follow(state: Arc<State>) {
                     .fenced(leading.term);
                 match write(&client, &wanted).await {
                     Ok(()) => (written, age) = (Some(wanted), 0),
-                    // The same trouble is told once, not every second.
+                    // The same trouble is told once, not in every period.
                     Err(status) if status.message == told => {}
                     Err(status) => {
                         tracing::warn!(%status, "the endpoints of the kubernetes Service could not be written");

@@ -43,9 +43,11 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
 
 fn table(members: &[pb::Member]) -> String {
     let width = members.iter().map(|m| m.name.chars().count()).max().unwrap_or(0).max(4);
-    let mut text = format!("{:<width$}   ROLE      {:<16}   API\n", "NAME", "ID");
-    for m in members {
-        text.push_str(&format!("{:<width$}   {:<8}  {:<16x}   {}\n", m.name, m.role, m.id, m.api_addr));
+    let api_width = members.iter().map(|m| m.api_addr.len()).max().unwrap_or(0).max(3);
+    let mut text = format!("{:<width$}   ROLE      {:<16}   {:<api_width$}   STATUS\n", "NAME", "ID", "API");
+    for pb::Member { name, role, id, api_addr, status } in members {
+        let status = if status.is_empty() { "unknown" } else { status };
+        text.push_str(&format!("{name:<width$}   {role:<8}  {id:<16x}   {api_addr:<api_width$}   {status}\n"));
     }
     text
 }

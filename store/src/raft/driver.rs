@@ -235,6 +235,9 @@ impl RaftThread {
     }
 
     fn take(&mut self, input: Input) {
+        if let Input::Message(message) = &input {
+            crate::lock::lock(&self.shared.last_heard_ms).insert(message.from, self.shared.clock.now_ms());
+        }
         if let Input::Message(message) = &input
             && message.get_msg_type() == MessageType::MsgTimeoutNow
             && self.shared.disk_full.load(Ordering::Acquire)

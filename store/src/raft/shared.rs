@@ -80,6 +80,8 @@ pub struct Shared {
     pub incoming: Mutex<Incoming>,
     pub sending: Sending,
     pub counters: Counters,
+    /// When the last Raft message came from each member, in milliseconds of `clock`.
+    pub last_heard_ms: Mutex<HashMap<MemberId, u64>>,
 }
 
 #[derive(Default)]

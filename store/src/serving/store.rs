@@ -380,6 +380,14 @@ impl Store {
         outcome.await.unwrap_or(Err(Error::Stopped))
     }
 
+    /// Whether a member is this one, or has sent it a Raft message within `window`. Only a leader hears from all live members.
+    pub fn has_heard(&self, member: MemberId, window: Duration) -> bool {
+        let shared = self.shared();
+        let last_ms = crate::lock::lock(&shared.last_heard_ms).get(&member).copied();
+        let silence = last_ms.map(|last_ms| Duration::from_millis(shared.clock.now_ms().saturating_sub(last_ms)));
+        member == self.id() || silence.is_some_and(|silence| silence <= window)
+    }
+
     pub(crate) async fn progress(&self) -> Vec<Progress> {
         let (answer, progress) = oneshot::channel();
         let _ = self.shared().inbox.send(Wake::Progress(answer));

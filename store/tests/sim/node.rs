@@ -147,6 +147,7 @@ impl Node {
             incoming: Mutex::default(),
             sending: Default::default(),
             counters: Counters::default(),
+            last_heard_ms: Default::default(),
         });
         let out = Arc::new(Out { disk: self.disk.clone(), messages: Mutex::default() });
         let (raft, queues) = assemble(shared.clone(), replica, log, out.clone());
