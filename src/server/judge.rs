@@ -4,14 +4,22 @@ use jiff::Timestamp;
 use skiff_api::bug;
 use skiff_fleet::{Beats, Hearing};
 use skiff_reconcile::{Liveness, NodeLiveness};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 /// How often heartbeats are judged.
 pub const JUDGE_EVERY: Duration = Duration::from_millis(100);
 
-/// Asked every [`JUDGE_EVERY`].
+/// For how many periods a delay of this server excuses silence.
+const DELAYS_KEPT: usize = 10;
+/// A heartbeat waits for the processor several times between the socket and [`Beats`], where the judge waits once.
+const DELAY_FACTOR: u32 = 3;
+
+/// The failure detector. Call [`Judge::next`] every [`JUDGE_EVERY`].
 pub struct Judge {
     last: Instant,
+    /// How late the last calls were. A busy server reads its heartbeats late as well.
+    delays: VecDeque<Duration>,
 }
 
 impl Judge {
@@ -20,7 +28,7 @@ impl Judge {
         if !bug!("new_leader_counts_old_silence") {
             beats.listen_anew(now);
         }
-        Judge { last: now }
+        Judge { last: now, delays: VecDeque::new() }
     }
 
     /// What is known of the `nodes` after `old`. Silence is measured by `now`; `at` is the same moment as the calendar has it.
@@ -31,17 +39,24 @@ impl Judge {
         old: &Liveness,
         (now, at): (Instant, Timestamp),
     ) -> Liveness {
+        let period = now.duration_since(std::mem::replace(&mut self.last, now));
         // This process was stopped for a while: the silence it sees is its own.
-        if now.duration_since(std::mem::replace(&mut self.last, now)) > JUDGE_EVERY * 5 {
+        if period > JUDGE_EVERY * 5 {
             beats.listen_anew(now);
         }
+        self.delays.push_front(period.saturating_sub(JUDGE_EVERY).min(JUDGE_EVERY * 5));
+        self.delays.truncate(DELAYS_KEPT);
+        // Heartbeats that arrived after this time may be unread. That excuses no node that is lost already.
+        let read_until = now.checked_sub(self.delays.iter().sum::<Duration>() * DELAY_FACTOR).unwrap_or(now);
+        let (lost, others): (Vec<_>, Vec<_>) = nodes.partition(|name| old.lost_since(name).is_some());
+        let heard = beats.judge(lost.into_iter(), now).into_iter().chain(beats.judge(others.into_iter(), read_until));
         let state = |hearing| match hearing {
             Hearing::Live => NodeLiveness::Live,
             Hearing::Late => NodeLiveness::Late,
             Hearing::Lost => NodeLiveness::Lost { since: at, lapsed: false },
             Hearing::Lapsed => NodeLiveness::Lost { since: at, lapsed: true },
         };
-        old.next(beats.judge(nodes, now).into_iter().map(|(name, hearing)| (name, state(hearing))), at)
+        old.next(heard.map(|(name, hearing)| (name, state(hearing))), at)
     }
 }
 
@@ -66,5 +81,9 @@ mod tests {
         check(steadily(5500), lost(false));
         check(steadily(5600), lost(true));
         check(vec![100, 9000], NodeLiveness::Live);
+        // A busy server is 300 ms late each time. It finds the node lost later, but it does.
+        let busily = |until_ms| (0..=until_ms).step_by(400).collect();
+        check(busily(8000), NodeLiveness::Live);
+        check(busily(12_000), lost(true));
     }
 }

@@ -88,15 +88,30 @@ async fn judge((beats, renewals): (Arc<Beats>, Arc<Renewals>), leading: Leading,
             .filter(|(name, state)| old.0.get(*name) != Some(*state))
             .map(|(name, _)| Change::beside_the_store(Resource::new("", "v1", "nodes"), Key::new("", name)))
             .collect();
-        for (name, state) in &new.0 {
-            if old.0.get(name).is_some_and(|o| o != state) {
-                tracing::info!(node = name, ?state, "a node's heartbeats changed");
-            }
-        }
+        log_changes(&old, &new);
         let changes = Changes::These(changed.into());
         let new = Arc::new(new);
         judged.send_replace(new.clone());
         new.0.keys().for_each(|name| renewals.judged(name, new.lost_since(name).is_some()));
         let _ = leading.changes.send(changes);
+    }
+}
+
+/// Logs the loss and the return of nodes, once each.
+fn log_changes(old: &Liveness, new: &Liveness) {
+    for name in new.0.keys() {
+        match (old.lost_since(name), new.lost_since(name)) {
+            (None, Some(_)) => {
+                tracing::warn!(node = name, "node stopped sending heartbeats; withdrawing its endpoints")
+            }
+            (Some(_), None) => tracing::info!(node = name, "node is sending heartbeats again"),
+            _ => {}
+        }
+    }
+    let is_holding = |liveness: &Liveness| {
+        liveness.is_partitioned() && liveness.0.keys().any(|name| liveness.lost_since(name).is_some())
+    };
+    if is_holding(new) && !is_holding(old) {
+        tracing::warn!("more than half of the nodes are silent; no pod is replaced until that ends");
     }
 }

@@ -18,6 +18,11 @@ const MANY: usize = 2000;
 /// Past intervals that are remembered for each node: some seconds' worth.
 const SAMPLES: usize = 40;
 
+/// How long a node that announced a clean stop counts as live: the length of a restart or an upgrade.
+pub const RESTART_GRACE: Duration = Duration::from_secs(30);
+/// How long a server waits for its first heartbeat from a node, which may be joining, or restarting together with the server.
+const FIRST_BEAT_GRACE: Duration = Duration::from_secs(10);
+
 /// When a silence means loss.
 #[derive(Clone, Copy, Debug)]
 pub struct Detector {
@@ -72,6 +77,8 @@ struct Node {
 pub struct Beats {
     detector: Detector,
     nodes: Mutex<BTreeMap<String, Node>>,
+    /// Nodes that were judged before their first heartbeat, and when that was first done.
+    awaited: Mutex<BTreeMap<String, Instant>>,
     /// Silence counts from here: when this server began to lead, or woke from a pause.
     listening_since: Mutex<Instant>,
     applied: watch::Sender<u64>,
@@ -84,6 +91,7 @@ impl Beats {
         Beats {
             detector,
             nodes: Mutex::default(),
+            awaited: Mutex::default(),
             listening_since: Mutex::new(Instant::now()),
             applied: watch::Sender::new(0),
             begun: Instant::now(),
@@ -159,11 +167,17 @@ impl Beats {
         let since = *self.listening_since.lock().unwrap_or_else(|e| e.into_inner());
         let nodes = self.nodes();
         let lapsed_ms = if bug!("no_margin_after_the_lease") { LEASE_MS } else { LAPSED_MS };
-        let judge = |name: &str| {
+        let mut awaited = self.awaited.lock().unwrap_or_else(|e| e.into_inner());
+        let mut judge = |name: &str| {
             let node = nodes.get(name);
             let silence = now.duration_since(node.map_or(since, |node| node.last.max(since)));
             let limit = node.map_or(self.detector.silence_max, |node| self.limit(node));
+            let is_restarting = match node {
+                Some(node) => node.stopping && now.duration_since(node.last) < RESTART_GRACE,
+                None => now.duration_since(*awaited.entry(name.to_owned()).or_insert(now)) < FIRST_BEAT_GRACE,
+            };
             match silence {
+                _ if is_restarting => Hearing::Live,
                 silence if silence > limit && silence.as_millis() > u128::from(lapsed_ms) => Hearing::Lapsed,
                 silence if silence > limit => Hearing::Lost,
                 silence if silence > self.detector.silence_min => Hearing::Late,
@@ -209,6 +223,7 @@ impl Beats {
     /// Forgets a node that left the cluster.
     pub fn forget(&self, name: &str) {
         self.nodes().remove(name);
+        self.awaited.lock().unwrap_or_else(|e| e.into_inner()).remove(name);
     }
 }
 
@@ -269,6 +284,26 @@ mod tests {
         assert_eq!(applied("n1", 9000), u64::MAX, "a silent node holds up nobody");
         assert_eq!(applied("n2", 1000), 0, "who was not heard of yet may live");
         assert_eq!(applied("n2", 9000), u64::MAX);
+    }
+
+    #[test]
+    fn a_restarting_node_is_not_lost() {
+        let beats = Beats::new(Detector::default());
+        let start = Instant::now();
+        let check = |name: &str, seconds: u64, expect| {
+            let heard = beats.judge([name].into_iter(), start + Duration::from_secs(seconds));
+            assert_eq!(heard[name], expect, "{name} after {seconds} s");
+        };
+        beats.beat("stopped", 0, true, start);
+        beats.beat("crashed", 0, false, start);
+        check("crashed", 4, Hearing::Lost);
+        check("stopped", 29, Hearing::Live);
+        check("stopped", 31, Hearing::Lapsed);
+        check("joining", 100, Hearing::Live);
+        check("joining", 109, Hearing::Live);
+        check("joining", 111, Hearing::Lapsed);
+        beats.beat("stopped", 0, false, start + Duration::from_secs(1));
+        check("stopped", 5, Hearing::Lost);
     }
 
     #[test]
