@@ -1,17 +1,24 @@
 //! Which Ingresses are the nodes' own to serve: those of a class that names this cluster's controller.
 
 use crate::view::View;
-use k8s_openapi::api::networking::v1::Ingress;
-use skiff_api::ingress::{CONTROLLER, class_of};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use skiff_api::ingress::{CONTROLLER, DEFAULT, class_of};
 use skiff_api::object::Key;
 use std::sync::Arc;
 
 impl View {
-    /// Whether the nodes serve an Ingress.
+    /// Whether the nodes serve an Ingress. One without a class is older than the default class, and belongs to that.
     pub fn is_served(&self, ingress: &Ingress) -> bool {
-        let class = class_of(ingress).and_then(|name| self.ingress_classes.get(&Key::new("", name)));
-        let controller = class.and_then(|class| class.spec.as_ref()?.controller.as_deref());
-        controller == Some(CONTROLLER)
+        let is_ours = |class: &Arc<IngressClass>| {
+            class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER)
+        };
+        let is_default = |class: &Arc<IngressClass>| {
+            class.metadata.annotations.as_ref().and_then(|all| all.get(DEFAULT)).is_some_and(|value| value == "true")
+        };
+        match class_of(ingress) {
+            Some(name) => self.ingress_classes.get(&Key::new("", name)).is_some_and(is_ours),
+            None => self.ingress_classes.values().any(|class| is_default(class) && is_ours(class)),
+        }
     }
 
     /// The Ingresses that the nodes serve.
