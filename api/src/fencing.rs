@@ -1,13 +1,53 @@
-//! Pods that must never run twice, and the times that keep them from it.
+//! Fencing: the annotations and times by which a pod leaves a lost node without ever running twice (`docs/failover.md`).
 //!
-//! A node may go on with such a pod for [`LEASE_MS`] after it sent a heartbeat that the leading server has answered. Then the pod is killed on its node, whether or not the agent
-//! lives. Nobody starts it elsewhere before [`LAPSED_MS`] after the last heartbeat that came.
+//! 1. The leader sets [`LEASE`] on a pod that has opted in and could run elsewhere.
+//! 2. The agent arms a lease in the pod's helper and echoes the annotation's value in the condition [`LEASED`].
+//! 3. The pod runs for [`LEASE_MS`] after each heartbeat that the leader confirms. Then the helper freezes or kills it, whether or not the agent lives.
+//! 4. The leader moves the pod only while annotation and condition agree, and no sooner than [`LAPSED_MS`] after the last heartbeat.
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use std::collections::BTreeSet;
 
-/// The annotation of a Node whose agent keeps to this.
+/// The annotation by which a pod or a namespace chooses its [`Failover`].
+pub const FAILOVER: &str = "skiff.dev/failover";
+/// The annotation of a pod that must run under a lease. Each request has a new value, so that a stale condition confirms no later one.
+pub const LEASE: &str = "skiff.dev/lease";
+/// The condition of a pod whose lease is armed. Its message is the value of [`LEASE`].
+pub const LEASED: &str = "skiff.dev/Leased";
+/// The annotation of a spare replica: the uid of the pod that it stands in for.
+pub const SPARE_FOR: &str = "skiff.dev/spare-for";
+/// The annotation of a Node whose agent arms a lease on request.
+pub const LEASES: &str = "skiff.dev/leases";
+/// The annotation of a Node whose agent, from before 0.2.0, leases every StatefulSet pod and every pod with a single-writer volume.
 pub const FENCES: &str = "skiff.dev/fences";
+
+/// What happens to a pod that must not run twice when its node is lost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Failover {
+    /// It stays on its node, as in Kubernetes.
+    #[default]
+    Wait,
+    /// It runs under a lease and moves when that has expired.
+    Fence,
+}
+
+impl std::str::FromStr for Failover {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Failover, String> {
+        match text {
+            "wait" => Ok(Failover::Wait),
+            "fence" => Ok(Failover::Fence),
+            _ => Err(format!("{text:?} is not a failover policy; use \"fence\" or \"wait\"")),
+        }
+    }
+}
+
+/// The value of one of a Node's annotations.
+pub fn annotation<'a>(node: &'a Node, name: &str) -> Option<&'a str> {
+    node.metadata.annotations.as_ref()?.get(name).map(String::as_str)
+}
+
 /// How long an answered heartbeat is good for, milliseconds from its sending.
 pub const LEASE_MS: u64 = 5000;
 /// After this much silence, milliseconds, a node has ended what must not run twice: its lease, and time to kill and for clocks that differ.

@@ -11,3 +11,6 @@ spec:
     - name: web
       image: skiff.local/demo:latest
       args: ["web"]
+      env:
+        - name: POD_NAME
+          valueFrom: {fieldRef: {fieldPath: metadata.name}}

@@ -1,4 +1,4 @@
-# A pod that must never run twice: its StatefulSet gives it one name and one place. It prefers the node that the demo loses.
+# A pod that must never run twice: its StatefulSet gives it one name and one place. It opts in to fencing, and prefers the node that the demo loses.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -12,6 +12,7 @@ spec:
   template:
     metadata:
       labels: {app: queue}
+      annotations: {skiff.dev/failover: fence}
     spec:
       terminationGracePeriodSeconds: 1
       affinity:

@@ -39,7 +39,7 @@ pub use helper::{helper_main, maybe_run_helper};
 pub use image::{ImageBuilder, ImageConfig, ImageRecord, ImageStore};
 pub use profile::SeccompProfile;
 pub use spec::{
-    ContainerSpec, ContainerState, Details, Device, ExecSpec, LogSpec, Mount, Phase, PodSpec, PodState, Resources,
-    Rlimit, Security, Stats, Tmpfs,
+    ContainerSpec, ContainerState, Details, Device, ExecSpec, LeaseState, LogSpec, Mount, Phase, PodSpec, PodState,
+    Resources, Rlimit, Security, Stats, Tmpfs,
 };
 pub use sys::{Make, boot_id, boottime_ms, clean, fd_path, make_in_root, open_in_root};

@@ -45,7 +45,7 @@ pub struct PodSpec {
     pub class: String,
     /// Limits of the whole pod.
     pub resources: Resources,
-    /// Its containers run only while a lease lasts ([`Pod::set_lease`](crate::Pod::set_lease)): none starts before there is one, and all are killed when it ends.
+    /// Set by agents before 0.2.0: the helper starts no container before it has a lease.
     pub leased: bool,
     /// Free for the caller; given back by `recover`.
     pub labels: std::collections::BTreeMap<String, String>,
@@ -303,14 +303,35 @@ pub struct ContainerState {
 pub struct PodState {
     /// In the order in which they were started.
     pub containers: Vec<ContainerState>,
-    /// The helper stopped everything because its lease passed.
+    /// The helper killed the containers because the lease expired, and starts no more.
     pub fenced: bool,
+    /// None from helpers before 0.2.0, which can neither freeze nor drop a lease.
+    #[serde(default)]
+    pub lease: Option<LeaseState>,
     /// The helper does not answer any more: the pod is over.
     #[serde(default)]
     pub gone: bool,
     /// The helper has spoken at least once.
     #[serde(default)]
     pub synced: bool,
+}
+
+impl PodState {
+    /// Whether the containers are frozen until the lease is renewed.
+    pub fn is_frozen(&self) -> bool {
+        self.lease.is_some_and(|lease| lease.frozen)
+    }
+}
+
+/// A pod's fencing lease ([`Pod::set_lease`](crate::Pod::set_lease)).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseState {
+    /// The containers run under a lease.
+    pub armed: bool,
+    /// It has expired, and they are frozen.
+    pub frozen: bool,
+    /// How often they were frozen so far. A watcher may miss the state in between.
+    pub freezes: u32,
 }
 
 /// CPU and memory of a container or pod.

@@ -39,8 +39,15 @@ pub enum Request {
     Stop,
     /// The same when this connection ends: for an owner that would not come back.
     Hold,
-    /// Kill everything when CLOCK_BOOTTIME reaches this many milliseconds, unless told a later time before; 0 lifts it.
-    Lease { deadline_boottime_ms: u64 },
+    /// Let the containers run until CLOCK_BOOTTIME reaches this many milliseconds, or a later time given before. Then they are frozen, or killed for good
+    /// without `freeze`. Frozen containers resume on a renewal with `freeze`, and are killed on one without. Helpers before 0.2.0 always kill.
+    Lease {
+        deadline_boottime_ms: u64,
+        #[serde(default)]
+        freeze: bool,
+    },
+    /// Let the containers run without a lease. Helpers before 0.2.0 do not know this request.
+    Release,
 }
 
 /// Everything needed for a container that is not in its specification.

@@ -4,7 +4,7 @@ use super::Options;
 use anyhow::Context as _;
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use skiff_api::fencing::FENCES;
+use skiff_api::fencing::{FENCES, LEASES};
 use skiff_api::ingress::PORTS;
 use skiff_api::quantity::{Format, Quantity};
 use skiff_pods::{NodeCapacity, Pressure};
@@ -156,7 +156,8 @@ impl Machine {
         for (key, value) in &self.labels {
             labels[key] = json!(value);
         }
-        let annotations = json!({FENCES: "true", PORTS: self.ingress_ports});
+        // Null removes what an older agent set: an older server would move StatefulSet pods that have no lease.
+        let annotations = json!({FENCES: null, LEASES: "true", PORTS: self.ingress_ports});
         json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": self.node, "labels": labels, "annotations": annotations}, "spec": {}, "status": self.status(state)})
     }
 

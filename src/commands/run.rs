@@ -69,9 +69,12 @@ pub struct ServerArgs {
     /// A token to accept from the start
     #[arg(long, hide = true, env = "SKIFF_BOOTSTRAP_TOKENS", hide_env_values = true, value_delimiter = ',')]
     bootstrap_token: Vec<Hidden>,
-    /// How long a lost node keeps its pods before they are replaced, milliseconds
-    #[arg(long, default_value_t = 1500)]
+    /// How long after a node is found lost its replicas get spares on other nodes, in milliseconds
+    #[arg(long, default_value_t = 500)]
     eviction_grace_ms: i64,
+    /// What stateful pods on a lost node do unless annotated otherwise: wait for it, or fence (run under a lease and move); the same on every server
+    #[arg(long, default_value = "wait", value_name = "wait|fence")]
+    stateful_failover: skiff_api::fencing::Failover,
     /// Refuse requests without credentials altogether
     #[arg(long)]
     no_anonymous: bool,
@@ -203,6 +206,7 @@ impl ServerArgs {
             authorizers: self.access.authorizers(),
             bootstrap_tokens: self.bootstrap_token.into_iter().map(|token| token.0).collect(),
             eviction_grace_ms: self.eviction_grace_ms,
+            stateful_failover: self.stateful_failover,
             certificate_life: self.certificate_life,
             anonymous: !self.no_anonymous,
             controllers: !self.no_controllers,

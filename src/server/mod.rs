@@ -12,6 +12,7 @@ mod descriptors;
 mod door;
 mod drivers;
 mod files;
+mod firewall;
 mod images;
 mod join;
 mod joins;
@@ -102,8 +103,10 @@ pub struct Options {
     pub audit: Option<AuditOptions>,
     /// Tokens to accept from the start (made with the CA beforehand).
     pub bootstrap_tokens: Vec<String>,
-    /// How long a lost node keeps its pods, milliseconds.
+    /// How long after a node is lost its replicas get spares, milliseconds.
     pub eviction_grace_ms: i64,
+    /// The failover policy of stateful pods that have no annotation.
+    pub stateful_failover: skiff_api::fencing::Failover,
     /// How long the certificates that this server gives out are good.
     pub certificate_life: jiff::SignedDuration,
     pub anonymous: bool,
@@ -184,6 +187,9 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let subject = subject(&options, ranges.services[0])?;
     let shared = Arc::new(take_part(&options, files, &subject, peer_listener, ranges).await?);
     tokio::spawn(join::report_missing_quorum(shared.store.clone(), shared.files.store()));
+    firewall::open(&shared)?;
+    let ready_api = tokio::sync::watch::Sender::new(None);
+    let agent = options.agent.then(|| tokio::spawn(node::run(shared.clone(), ready_api.subscribe(), stop.clone())));
     let api = start_api(&shared, listener, stop.clone()).await?;
     files_for_people(&shared)?;
     keep_credentials(&shared, &subject);
@@ -204,7 +210,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     );
     let (keeping, until) = (shared.clone(), stop.clone());
     tokio::spawn(supervise::forever("images", move || images::keep(keeping.clone(), until.clone())));
-    let agent = options.agent.then(|| tokio::spawn(node::run(shared.clone(), client.clone(), stop.clone())));
+    ready_api.send_replace(Some(client));
     tokio::select! {
         () = wait_for_signal(&shared.store) => {}
         () = node::follow_address(&options) => {}
@@ -307,6 +313,7 @@ fn controller_settings(shared: &Shared) -> Settings {
     Settings {
         ca: shared.authority.bundle(),
         eviction_grace_ms: shared.options.eviction_grace_ms,
+        stateful_failover: shared.options.stateful_failover,
         event_ttl_seconds: 3600,
         balancer_pool: shared.options.balancer_pool.clone(),
         pod_ranges: shared.ranges.pods.clone(),

@@ -15,10 +15,13 @@ use tokio_util::sync::CancellationToken;
 const TOKEN_LIFE: SignedDuration = SignedDuration::from_mins(10);
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
+/// A client of this server's API, once that is ready.
+pub type ReadyApi = tokio::sync::watch::Receiver<Option<Client>>;
+
 /// Keeps the agent running until `stop`; then asks it to end. Its pods go on either way.
-pub async fn run(shared: Arc<Shared>, client: Client, stop: CancellationToken) {
+pub async fn run(shared: Arc<Shared>, api: ReadyApi, stop: CancellationToken) {
     loop {
-        match start(&shared, &client).await {
+        match start(&shared, api.clone()).await {
             Ok(mut agent) => tokio::select! {
                 exit = agent.wait() => {
                     let exit = exit.map_or_else(|error| error.to_string(), |status| status.to_string());
@@ -50,12 +53,26 @@ pub async fn follow_address(options: &Options) {
     crate::process::request_restart();
 }
 
-async fn start(shared: &Shared, client: &Client) -> anyhow::Result<tokio::process::Child> {
+async fn start(shared: &Shared, mut api: ReadyApi) -> anyhow::Result<tokio::process::Child> {
     let token = Token::generate(shared.authority.ca().hash()?, Role::Agent);
-    join::accept_token(client, &token, Some(TOKEN_LIFE)).await?;
+    let text = token.to_string();
+    let accept = async move {
+        let client = api.wait_for(Option::is_some).await?.clone().context("the API is not ready")?;
+        join::accept_token(&client, &token, Some(TOKEN_LIFE)).await
+    };
+    // A node that has joined needs the token only if its Node was deleted. It starts at once, so that the other servers hear it while this one starts.
+    if shared.options.data_dir.join("agent/node.crt").exists() {
+        tokio::spawn(async move {
+            accept
+                .await
+                .inspect_err(|error| tracing::warn!("cannot store the join token of this machine's agent: {error:#}"))
+        });
+    } else {
+        accept.await?;
+    }
     let mut command = Command::from(crate::process::own_command());
     // Other users of this machine may read a command line, not an environment.
-    command.args(arguments(&shared.options)).env("SKIFF_TOKEN", token.to_string());
+    command.args(arguments(&shared.options)).env("SKIFF_TOKEN", text);
     // SAFETY: between fork and exec only one system call is made, which allocates nothing.
     unsafe {
         command.pre_exec(|| {

@@ -309,6 +309,7 @@ mod tests {
         let settings = skiff_reconcile::Settings {
             ca: "".into(),
             eviction_grace_ms: 0,
+            stateful_failover: Default::default(),
             event_ttl_seconds: 60,
             balancer_pool: Vec::new(),
             pod_ranges,

@@ -4,7 +4,7 @@
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use skiff_api::fencing::{FENCES, UNREACHABLE};
+use skiff_api::fencing::{FAILOVER, LEASE, LEASED, UNREACHABLE};
 use skiff_reconcile::{Action, CONTROLLERS, Context, Liveness, NodeLiveness, Settings};
 use skiff_view::{Key, Resource, View};
 
@@ -34,13 +34,15 @@ impl Plans {
 
 fn view(is_marked: bool) -> View {
     let taint = |effect| json!({"key": UNREACHABLE, "effect": effect, "timeAdded": "1970-01-01T00:00:00Z"});
-    let node = json!({"metadata": {"name": "n", "annotations": {FENCES: "true", "node.alpha.kubernetes.io/ttl": "0"}},
+    let node = json!({"metadata": {"name": "n", "annotations": {"node.alpha.kubernetes.io/ttl": "0"}},
         "spec": {"podCIDR": "10.42.0.0/24", "taints": is_marked.then(|| ["NoSchedule", "NoExecute"].map(taint))},
         "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     let owner = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "s", "uid": "s", "controller": true});
-    let pod = json!({"metadata": {"name": "s-0", "uid": "p", "ownerReferences": [owner]}, "spec": {"nodeName": "n"}});
+    let pod = json!({"metadata": {"name": "s-0", "uid": "p", "ownerReferences": [owner], "annotations": {FAILOVER: "fence", LEASE: "1"}},
+        "spec": {"nodeName": "n"}, "status": {"conditions": [{"type": LEASED, "status": "True", "message": "1"}]}});
+    let other = ("nodes", Key::new("", "other"), json!({"metadata": {"name": "other"}}));
     let mut view = View::default();
-    for (plural, key, object) in [("nodes", Key::new("", "n"), node), ("pods", Key::new("d", "s-0"), pod)] {
+    for (plural, key, object) in [("nodes", Key::new("", "n"), node), other, ("pods", Key::new("d", "s-0"), pod)] {
         view.apply(&Resource::new("", "v1", plural), &key, Some(object.to_string().as_bytes())).expect("an object");
     }
     view
@@ -54,6 +56,7 @@ fn plan(state: &NodeLiveness, is_marked: bool) -> Plan {
         settings: &Settings {
             ca: String::new(),
             eviction_grace_ms: 0,
+            stateful_failover: Default::default(),
             event_ttl_seconds: 0,
             balancer_pool: Vec::new(),
             pod_ranges,

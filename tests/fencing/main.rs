@@ -13,13 +13,14 @@ mod world;
 use controller::Plans;
 use world::World;
 
-/// Each takes one of the reasons away for which it holds (decision 26).
+/// Each takes one of the reasons away for which it holds (`docs/failover.md`).
 const BUGS: &[&str] = &[
     "moved_before_the_lease_ends",
     "no_margin_after_the_lease",
     "new_leader_counts_old_silence",
     "leave_while_marked",
     "leave_without_knowing",
+    "moved_pod_resumes",
 ];
 const SEEDS: u64 = 1000;
 const SEEDS_FOR_A_BUG: u64 = 20_000;

@@ -1,14 +1,15 @@
 //! A node: an agent with the product's lease, and the helpers of its pods, which keep their time whatever becomes of the agent.
 //!
-//! A pod ends by its lease alone here. That the agent also stops what was deleted is not counted on.
+//! A pod stops by its lease alone here, and is frozen then. It resumes when the node has a lease again and still takes the pod for its own.
 
 use crate::rng::Rng;
 use crate::timeline::{Clock, Stored};
+use skiff_api::bug;
 use skiff_api::fencing::LEASE_MS;
 use skiff_pods::Lease;
 
-/// How long a kill may take, milliseconds.
-const KILL_MS: u64 = 250;
+/// How long freezing may take, milliseconds.
+const FREEZE_MS: u64 = 250;
 
 pub struct Node {
     pub clock: Clock,
@@ -43,24 +44,24 @@ impl Node {
         self.lease = Lease::default();
     }
 
-    /// Passes the lease on to the helpers whose own has not passed, and starts the pod that it takes for its own.
+    /// Passes the lease on to the helpers, which resumes a frozen pod unless it was moved, and starts the pod that it takes for its own.
     pub fn act(&mut self, me: usize, history: &[Stored], true_ms: u64) {
         let (now_ms, until_ms) = (self.clock.shows(true_ms), self.lease.until_ms);
-        self.helpers.retain(|helper| helper.until_ms + KILL_MS > now_ms);
         if !self.lease.holds(self.knows as u64, now_ms) {
             return;
         }
-        for helper in self.helpers.iter_mut().filter(|helper| helper.until_ms > now_ms) {
+        let Stored { pod, node, .. } = history[self.knows];
+        let is_wanted = |helper: &Helper| helper.pod == pod || bug!("moved_pod_resumes");
+        for helper in self.helpers.iter_mut().filter(|helper| helper.until_ms > now_ms || is_wanted(helper)) {
             helper.until_ms = helper.until_ms.max(until_ms);
         }
-        let Stored { pod, node, .. } = history[self.knows];
         if node == me && !self.helpers.iter().any(|helper| helper.pod == pod) {
             self.helpers.push(Helper { pod, until_ms });
         }
     }
 
-    /// How many pods have a process here.
+    /// How many pods have a process here that is not frozen.
     pub fn running(&self, true_ms: u64) -> usize {
-        self.helpers.iter().filter(|helper| helper.until_ms + KILL_MS > self.clock.shows(true_ms)).count()
+        self.helpers.iter().filter(|helper| helper.until_ms + FREEZE_MS > self.clock.shows(true_ms)).count()
     }
 }

@@ -404,7 +404,9 @@ class Cluster:
         text = wait_until("the server writes its kubeconfig", source.read_text)
         self.kubeconfig = self.bench.dir / "kubeconfig"
         self.kubeconfig.write_text(text.replace("127.0.0.1", self.servers[0].address))
-        pem = {key: base64.b64decode(data).decode() for key, data in re.findall(r'([\w-]+)-data"?: *"?([\w+/=]+)', text)}
+        pem = {
+            key: base64.b64decode(data).decode() for key, data in re.findall(r'([\w-]+)-data"?: *"?([\w+/=]+)', text)
+        }
         (self.bench.dir / "admin.pem").write_text(pem["client-certificate"] + pem["client-key"])
         self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._tls.load_verify_locations(cadata=pem["certificate-authority"])
@@ -438,6 +440,12 @@ class Cluster:
 
     def wait_for_nodes(self):
         wait_until("all nodes are Ready", lambda: self.ready_nodes() >= {machine.name for machine in self.machines})
+
+    def wait_for_agent(self, machine):
+        """Waits until a node's agent responds through the API. Its Node may be Ready from before a restart."""
+        wait_until(
+            f"the agent of {machine.name} responds", lambda: self.get(f"/api/v1/nodes/{machine.name}/proxy/pods")
+        )
 
     def pods(self, app=None):
         """The pods of the namespace default by name, optionally those with the label `app`."""

@@ -11,6 +11,7 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 use skiff::client::Api;
 use skiff::commands::cluster::{Cluster, is_ready};
+use skiff_api::fencing::FAILOVER;
 use skiff_local::Direction;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -37,10 +38,10 @@ pub fn one_at_a_time(local: &Local) -> anyhow::Result<()> {
             let path = format!("/api/v1/nodes/{harmed}");
             until("the node is Ready", || async { Ok(is_ready(&cluster.api.get(&path).await?)) }).await?;
         }
-        helper_alone(&cluster.api).await?;
+        helper_alone(&cluster.api, &folder).await?;
         let writers = || takes_turns(&std::fs::read_to_string(folder.join("ledger"))?);
-        until("the last one writes", || async { Ok(writers()? > HARMS.len() + 1) }).await?;
-        ensure!(writers()? == HARMS.len() + 2, "{} have written", writers()?);
+        until("the last one writes", || async { Ok(writers()? > HARMS.len()) }).await?;
+        ensure!(writers()? == HARMS.len() + 1, "{} have written", writers()?);
         cluster.api.delete(&format!("{SETS}/ledger"), &json!({})).await?;
         until("the pod is gone", || async { Ok(pods::labelled(&cluster.api, "ledger").await?.is_empty()) }).await
     })
@@ -59,7 +60,7 @@ const HARMS: [(&str, Harm); 3] = [
             Ok((|cluster, node| cluster.host.heal(node)) as Healed)
         })
     }),
-    // The helper ends the pod when the agent renews its leave no more.
+    // The helper freezes the pod when the agent stops renewing its lease.
     ("the agent is stopped", |cluster, node| {
         Box::pin(async move {
             cluster.host.kill(node, Signal::SIGSTOP)?;
@@ -80,21 +81,30 @@ const HARMS: [(&str, Harm); 3] = [
     }),
 ];
 
-/// The node is well, so nothing is moved. But a helper that is stopped takes no renewal: the pod ends with its lease, and has a successor when the helper goes on.
-async fn helper_alone(api: &Api) -> anyhow::Result<()> {
+/// The node is well, so nothing is moved. But a stopped helper takes no renewal: the pod is frozen, and the same process resumes when the helper does.
+async fn helper_alone(api: &Api, folder: &Path) -> anyhow::Result<()> {
     let uid = text_of(&api.get(POD).await?, "/metadata/uid").to_owned();
     let helper = helper_of(&uid).context("the pod's helper")?;
+    let writes = async || {
+        let size = || std::fs::metadata(folder.join("ledger")).map(|file| file.len());
+        let before = size()?;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        anyhow::Ok(size()? > before)
+    };
     kill(helper, Signal::SIGSTOP)?;
-    let ended = until("the pod of a stopped helper ends", || async { Ok(helper_of(&uid).is_none()) }).await;
+    let frozen = until("the pod of a stopped helper is frozen", || async { Ok(!writes().await?) }).await;
     kill(helper, Signal::SIGCONT)?;
-    ended?;
-    let follows = |pod: &Value| is_ready(pod) && text_of(pod, "/metadata/uid") != uid;
-    until("another serves", || async { Ok(pods::labelled(api, "ledger").await?.iter().any(follows)) }).await
+    frozen?;
+    until("it resumes", || writes()).await?;
+    let pod = api.get(POD).await?;
+    ensure!(pod["status"]["containerStatuses"][0]["restartCount"] == 0, "it was restarted");
+    ensure!(helper_of(&uid) == Some(helper), "it has another sandbox");
+    Ok(())
 }
 
 /// Waits until the pod is Ready on another node than this one; which.
 async fn serves_after(api: &Api, node: &str) -> anyhow::Result<String> {
-    let elsewhere = |pod: &Value| is_ready(pod) && text_of(pod, "/spec/nodeName") != node;
+    let elsewhere = |pod: &Value| is_ready(pod) && pods::is_leased(pod) && text_of(pod, "/spec/nodeName") != node;
     until("it serves elsewhere", || async { Ok(pods::labelled(api, "ledger").await?.iter().any(elsewhere)) }).await?;
     Ok(text_of(&api.get(POD).await?, "/spec/nodeName").to_owned())
 }
@@ -106,7 +116,7 @@ fn writer(folder: &Path) -> Value {
         "spec": {
             "replicas": 1, "serviceName": "ledger", "selector": {"matchLabels": {"app": "ledger"}},
             "template": {
-                "metadata": {"labels": {"app": "ledger"}},
+                "metadata": {"labels": {"app": "ledger"}, "annotations": {FAILOVER: "fence"}},
                 "spec": {
                     "terminationGracePeriodSeconds": 1,
                     "containers": [{

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
-/// Longer than a silent node keeps its pods (1.5 s after about 1 s), with room for a busy machine: what has not happened by then will not.
+/// Longer than it takes a spare to start (0.5 s after about 1 s of silence), with room for a busy machine: what has not happened by then will not.
 const WOULD_HAVE_ACTED: Duration = Duration::from_secs(5);
 
 async fn node_is_ready(api: &Api, node: &str) -> anyhow::Result<bool> {
@@ -63,7 +63,7 @@ pub fn restarted_agent(local: &Local) -> anyhow::Result<()> {
     })
 }
 
-/// A node whose agent is killed and whose link is cut: its pods are replaced elsewhere; what nothing replaces is the same process when the node is back.
+/// A node whose agent is killed and whose link is cut: its replicas get spares elsewhere, and all its pods are the same processes when it is back.
 pub fn lost_and_adopted(local: &Local) -> anyhow::Result<()> {
     let cluster = local.cluster()?;
     let api = &cluster.api;
@@ -78,7 +78,7 @@ pub fn lost_and_adopted(local: &Local) -> anyhow::Result<()> {
         };
         until("3 pods are spread over the nodes", spread).await?;
         until("all are offered", || async { Ok(offered(api, "moved").await?.len() == 3) }).await?;
-        let keeper = pods::processes("keeper");
+        let (keeper, replicas) = (pods::processes("keeper"), pods::processes("moved"));
         cluster.host.kill("a3", Signal::SIGKILL)?;
         cluster.host.cut("a3", Direction::Both)?;
         let withdrawn = || async { Ok(!offered(api, "moved").await?.iter().any(|n| n == "a3")) };
@@ -91,7 +91,8 @@ pub fn lost_and_adopted(local: &Local) -> anyhow::Result<()> {
         until("the node is Ready", || node_is_ready(api, "a3")).await?;
         let gone =
             || async { Ok(pods::labelled(api, "moved").await?.len() == 3 && pods::processes("moved").len() == 3) };
-        until("the replaced pod is stopped", gone).await?;
+        until("the spare is removed", gone).await?;
+        ensure!(pods::processes("moved") == replicas, "an original was stopped in place of its spare");
         let adopted = || async { Ok(is_ready(&api.get(&format!("{PODS}/keeper")).await?)) };
         until("the keeper is adopted", adopted).await?;
         ensure!(pods::processes("keeper") == keeper, "the keeper is another process");

@@ -86,3 +86,9 @@ pub fn processes(name: &str) -> Vec<i32> {
     found.sort_unstable();
     found
 }
+
+/// Whether a pod's node has confirmed its fencing lease.
+pub fn is_leased(pod: &Value) -> bool {
+    let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
+    conditions.any(|condition| condition["type"] == skiff_api::fencing::LEASED && condition["status"] == "True")
+}

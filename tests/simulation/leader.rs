@@ -116,9 +116,7 @@ impl Leader {
         world.leader = Some(leader);
         Leader::wake_all(world);
         world.after(100, Event::Judge);
-        if world.play.has_members() {
-            world.after(LAPSED_MS as i64, Event::Judge);
-        }
+        world.after(LAPSED_MS as i64, Event::Judge);
     }
 
     /// Whether a node that comes back may start members again.
@@ -331,8 +329,8 @@ impl Leader {
         let Some(leader) = &mut world.leader else { return };
         // A leader counts silence from its own beginning.
         let led_ms = now.duration_since(leader.begun).as_millis() as i64;
-        let (now_ms, has_members) = (world.now_ms, world.play.has_members());
-        let lapsed = |node: &Node| has_members && led_ms.min(now_ms - node.down_ms) >= LAPSED_MS as i64;
+        let now_ms = world.now_ms;
+        let lapsed = |node: &Node| led_ms.min(now_ms - node.down_ms) >= LAPSED_MS as i64;
         let state = |node: &Node| match node.silent {
             true => NodeLiveness::Lost { since: now, lapsed: lapsed(node) },
             false => NodeLiveness::Live,

@@ -9,13 +9,15 @@ use crate::world::World;
 use serde_json::{Value, json};
 use skiff_api::fencing::runs_once;
 use skiff_view::{Key, Pod, View};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// What runs where, whether or not anybody hears of it.
 #[derive(Default)]
 pub struct Members {
     /// By name, and then by uid: the node.
     running: BTreeMap<Key, BTreeMap<String, usize>>,
+    /// The uids of pods whose nodes have armed a lease. The others run on when their node is cut off.
+    leased: BTreeSet<String>,
     pub broken: Option<Violation>,
 }
 
@@ -27,7 +29,7 @@ impl Members {
     /// A node starts one. `has_ended`: whether a node's lease is over, and with it what ran there.
     pub fn starts(&mut self, key: &Key, uid: &str, node: usize, has_ended: impl Fn(usize) -> bool) {
         let there = self.running.entry(key.clone()).or_default();
-        there.retain(|_, node| !has_ended(*node));
+        there.retain(|uid, node| !has_ended(*node) || !self.leased.contains(uid));
         if let Some((other, on)) = there.iter().find(|(other, _)| *other != uid) {
             let detail = format!("{key} starts on node {node} while {other} runs on node {on}");
             self.broken.get_or_insert(Violation::new(ONE_PLACE, detail));
@@ -35,8 +37,19 @@ impl Members {
         there.insert(uid.to_owned(), node);
     }
 
-    /// All that ran on a node has ended with its lease.
-    pub fn all_ended(&mut self, on: usize) {
+    pub fn set_leased(&mut self, uid: &str, is_leased: bool) {
+        match is_leased {
+            true => self.leased.insert(uid.to_owned()),
+            false => self.leased.remove(uid),
+        };
+    }
+
+    /// A node's lease has expired. Its pods that were not moved start again.
+    pub fn freeze(&mut self, on: usize) {
+        self.running.values_mut().for_each(|there| there.retain(|uid, node| *node != on || !self.leased.contains(uid)));
+    }
+
+    pub fn power_off(&mut self, on: usize) {
         self.running.values_mut().for_each(|there| there.retain(|_, node| *node != on));
     }
 

@@ -8,9 +8,9 @@ use crate::rng::Rng;
 use crate::world::{Event, World};
 use crate::{claims, jobs};
 use serde_json::{Value, json};
-use skiff_api::fencing::{FENCES, LAPSED_MS, LEASE_MS};
+use skiff_api::fencing::{LAPSED_MS, LEASE, LEASE_MS, LEASED, LEASES};
 use skiff_apiserver::{Client, DeleteOptions, PatchType, UserInfo};
-use skiff_view::{Change, Key, Pod};
+use skiff_view::{Change, Key, Lease, Pod};
 use std::collections::BTreeMap;
 
 pub struct Node {
@@ -28,7 +28,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Its lease is over, and with it what must not run twice.
+    /// Its lease has expired, which stops the pods that run under it.
     fn has_ended_its_members(&self, now_ms: i64) -> bool {
         self.down && now_ms - self.down_ms >= LEASE_MS as i64
     }
@@ -102,6 +102,7 @@ impl Nodes {
         if pod.is_deleting() {
             return Nodes::end(world, node, key, uid).await;
         }
+        Nodes::follow_lease(world, node, key, &pod).await;
         if jobs::is_one(&pod) && pod.is_ready() && !pod.is_finished() {
             return jobs::works(world, node, key, &pod).await;
         }
@@ -128,6 +129,18 @@ impl Nodes {
             status["startTime"] = json!(now);
         }
         Nodes::say(world, node, key, uid, status, "runs").await;
+    }
+
+    /// Arms or releases a pod's lease, and confirms it.
+    async fn follow_lease(world: &mut World, node: usize, key: &Key, pod: &Pod) {
+        let uid = &pod.identity.uid;
+        world.members.set_leased(uid, pod.lease != Lease::None);
+        if pod.lease == Lease::Requested {
+            let object = world.admin.find(&kind("", "pods"), &key.namespace, &key.name).await.ok().flatten();
+            let request = object.unwrap_or_default()["metadata"]["annotations"][LEASE].take();
+            let conditions = json!([{"type": LEASED, "status": "True", "message": request}]);
+            Nodes::say(world, node, key, uid, json!({"conditions": conditions}), "leases").await;
+        }
     }
 
     /// Whether a member may start on its node; if not yet, that is looked at again.
@@ -223,9 +236,7 @@ impl Nodes {
         }
         (state.down, state.silent) = (true, silent);
         world.after(500, Event::Judge);
-        if world.play.has_members() {
-            world.after(LAPSED_MS as i64, Event::Judge);
-        }
+        world.after(LAPSED_MS as i64, Event::Judge);
         world.checks.node_fault(now_ms);
     }
 
@@ -246,6 +257,8 @@ impl Nodes {
     pub async fn removed(world: &mut World, node: usize) -> Result<(), crate::invariants::Violation> {
         let name = world.nodes.list[node].name.clone();
         replaced(&world.truth, &name)?;
+        // Who deletes a Node says that its machine is off.
+        world.members.power_off(node);
         let gone = world.admin.delete(&kind("", "nodes"), "", &name, &Default::default()).await;
         world.tell(&format!("node {node} is given up: {:?}", gone.err().map(|s| s.message)));
         world.after(100, Event::Judge);
@@ -262,7 +275,7 @@ impl Nodes {
         let client = Nodes::client(world, node);
         if !world.nodes.list[node].made {
             let object = json!({"apiVersion": "v1", "kind": "Node",
-                "metadata": {"name": name, "annotations": {FENCES: "true"}, "labels": {"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": zone}}});
+                "metadata": {"name": name, "annotations": {LEASES: "true"}, "labels": {"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": zone}}});
             let made = client.create(&nodes, "", object).await;
             world.nodes.list[node].made = made.is_ok();
             world.tell(&format!("node {node} registers: {:?}", made.err().map(|s| s.message)));
@@ -274,20 +287,21 @@ impl Nodes {
         state.needs_leave |= has_ended;
         (state.down, state.silent) = (false, false);
         if has_ended {
-            world.members.all_ended(node);
+            world.members.freeze(node);
         }
         world.after(100, Event::Judge);
         claims::look(world);
         let mine: Vec<(Key, String, bool)> = world
             .truth
             .pods_on(&name)
-            .map(|(key, pod)| (key.clone(), pod.identity.uid.clone(), is_one(pod) && pod.ip.is_some()))
+            .map(|(key, pod)| {
+                (key.clone(), pod.identity.uid.clone(), is_one(pod) && pod.lease == Lease::Armed && pod.is_ready())
+            })
             .collect();
         for (key, uid, ran) in mine {
             if has_ended && ran {
                 let conditions = json!([{"type": "Ready", "status": "False"}]);
-                let status = json!({"phase": "Failed", "reason": "NodeLost", "conditions": conditions});
-                Nodes::say(world, node, &key, &uid, status, "has ended").await;
+                Nodes::say(world, node, &key, &uid, json!({"conditions": conditions}), "has frozen").await;
             }
             world.soon(1000, Event::Pod(node, key, uid));
         }

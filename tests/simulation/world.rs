@@ -151,6 +151,7 @@ impl World {
         let settings = Settings {
             ca: "the authority".into(),
             eviction_grace_ms: 1500,
+            stateful_failover: skiff_api::fencing::Failover::Fence,
             event_ttl_seconds: 86_400,
             balancer_pool: Vec::new(),
             pod_ranges: vec![skiff_reconcile::PodRange::of([10, 42, 0, 0], 16)],

@@ -12,7 +12,7 @@ use crate::desired::{Desired, PodEvent, Report};
 use crate::events::{Events, Occurrence};
 use crate::life::addresses::Addresses;
 use crate::life::allocation::Ledger;
-use crate::life::lease::{Lease, Leave};
+use crate::life::lease::{Keeper, Lease};
 use crate::pressure::conditions::Strain;
 use crate::pressure::config::PressureConfig;
 use crate::spec::bounds::Bounds;
@@ -106,9 +106,9 @@ impl Context {
         self.desired.borrow().clone()
     }
 
-    /// By what a pod waits that must never run twice.
-    pub fn leave(&self) -> Leave {
-        Leave { lease: self.deps.lease.clone(), level: self.desired.clone() }
+    /// A pod's view of the fencing lease. The node requests renewals for as long as one exists.
+    pub fn keeper(&self, pod: &Pod) -> Keeper {
+        Keeper::new(self.deps.lease.clone(), self.desired.clone(), pod)
     }
 
     /// Where a pod's volumes are; `own`: its directory for those that end with it.

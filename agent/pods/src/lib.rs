@@ -35,7 +35,7 @@ mod traits;
 
 pub use context::{PodsConfig, PodsDeps};
 pub use desired::{Desired, PodEvent, Report};
-pub use life::lease::{Lease, is_needed};
+pub use life::lease::Lease;
 pub use manager::Pods;
 pub use objects::{Key, Objects};
 pub use pressure::conditions::{NodeCondition, Pressure};

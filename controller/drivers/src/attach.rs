@@ -151,10 +151,10 @@ fn lacks_id() -> Work {
     Work::Stuck(format!("the annotation {NODE_ID} is gone; put it back, with the nodeID of the node's CSINode"))
 }
 
-/// No time alone takes a volume from a node that says it uses it: only the end of its lease, or a person's word.
+/// Whether a node may still use a volume that no pod of it wants. Pods leave a lost node only when they were fenced or deleted by force.
 fn may_use(world: &World<'_>, name: &str, volume: &String) -> bool {
     let Some(node) = world.view.nodes.get(&Key::new("", name)) else { return false };
-    let fences = node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(fencing::FENCES));
+    let fences = [fencing::LEASES, fencing::FENCES].iter().any(|name| fencing::annotation(node, name).is_some());
     let is_fenced = fences && fencing::is_marked(node) && world.liveness.has_lapsed(name);
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     let in_use = node.status.as_ref().and_then(|status| status.volumes_in_use.as_ref());

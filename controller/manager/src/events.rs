@@ -8,6 +8,9 @@ use skiff_apiserver::{Client, PatchType};
 use skiff_reconcile::EventNote;
 use std::sync::{Mutex, PoisonError};
 
+/// Reasons of the events of a failover or an eviction. They are logged too, because events expire.
+const LOGGED: [&str; 3] = ["SpareCreated", "SpareRemoved", "TaintManagerEviction"];
+
 /// What was told in this term: the same again is counted, and a flood about one object is not told at all.
 #[derive(Default)]
 pub struct Recorder {
@@ -17,6 +20,9 @@ pub struct Recorder {
 impl Recorder {
     /// Writes an event; news that cannot be told is not worth a retry.
     pub async fn record(&self, client: &Client, note: &EventNote, source: &str) {
+        if LOGGED.contains(&note.reason) {
+            tracing::info!(kind = &*note.kind, name = %note.key, "{}", note.message);
+        }
         let about = About {
             uid: note.uid.clone(),
             name: note.key.name.clone(),

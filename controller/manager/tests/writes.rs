@@ -72,6 +72,7 @@ async fn lead(ca: &str, liveness: Liveness) -> Leading {
     let settings = Settings {
         ca: ca.into(),
         eviction_grace_ms: 60_000,
+        stateful_failover: Default::default(),
         event_ttl_seconds: 3600,
         balancer_pool: Vec::new(),
         pod_ranges: vec![skiff_reconcile::PodRange::of([10, 42, 0, 0], 16)],

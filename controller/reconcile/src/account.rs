@@ -40,6 +40,8 @@ pub fn account(controller: &str, action: &Action) -> &'static str {
         ("endpoints", _) => "endpointslice-controller",
         ("mirrors", _) => "endpointslicemirroring-controller",
         ("nodes" | "subnets", _) => "node-controller",
+        // Upstream has no such controller, and its node controller may not annotate pods.
+        ("fencing", _) => "statefulset-controller",
         ("balancers", _) => "service-controller",
         // Upstream has none: who serves Ingresses there comes from elsewhere.
         ("ingresses" | "gateways", _) => "ingress-controller",

@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Serialize;
 use serde_json::Value;
+use skiff_api::fencing::Failover;
 use skiff_api::usage::Usage;
 use skiff_view::{Identity, Key, Resource, View};
 use std::borrow::Cow;
@@ -132,8 +133,10 @@ pub type Reached = dyn Fn(&str) -> bool + Send + Sync;
 pub struct Settings {
     /// The cluster's CA, PEM: goes into every namespace's `kube-root-ca.crt`.
     pub ca: String,
-    /// How long a lost node keeps its pods before they are replaced, milliseconds.
+    /// How long after a node is lost its replicas get spares, milliseconds.
     pub eviction_grace_ms: i64,
+    /// The policy of stateful pods that have none of their own or of their namespace.
+    pub stateful_failover: Failover,
     /// Where pods' addresses come from: one for each family.
     pub pod_ranges: Vec<PodRange>,
     /// The addresses that load balancers may have for themselves, in order.

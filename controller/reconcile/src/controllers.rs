@@ -11,6 +11,7 @@ use crate::{namespaces, nodes, outside, podgc, protection, quota, replicaset, ro
 pub const CONTROLLERS: &[&dyn Controller] = &[
     &nodes::Nodes,
     &nodes::Subnets,
+    &nodes::Leases,
     &endpoints::EndpointsOfServices,
     &endpoints::Mirrors,
     &replicaset::ReplicaSets,

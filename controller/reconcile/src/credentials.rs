@@ -115,6 +115,7 @@ mod tests {
         let settings = Settings {
             ca: "authority".into(),
             eviction_grace_ms: 0,
+            stateful_failover: Default::default(),
             event_ttl_seconds: 0,
             balancer_pool: Vec::new(),
             pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 16)],

@@ -51,6 +51,7 @@ mod disruption;
 mod endpoints;
 mod ephemeral;
 mod events;
+pub mod failover;
 mod garbage;
 mod job;
 mod namespaces;

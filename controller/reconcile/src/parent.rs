@@ -6,7 +6,7 @@ use crate::pods;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use serde_json::{Value, json};
-use skiff_api::fencing::runs_once;
+use skiff_api::fencing::{SPARE_FOR, runs_once};
 use skiff_view::{Change, Identity, Key, Labels, Pod, Resource, View};
 use std::sync::Arc;
 
@@ -125,7 +125,9 @@ impl<'a> Parent<'a> {
 
     /// A pod of a template, which gets its name when it is made.
     pub fn pod(self, template: &PodTemplateSpec) -> Value {
-        let meta = template.metadata.clone().unwrap_or_default();
+        let mut meta = template.metadata.clone().unwrap_or_default();
+        // A template that was copied from a spare must not make all its pods count as one replica.
+        meta.annotations.iter_mut().for_each(|annotations| drop(annotations.remove(SPARE_FOR)));
         let mut pod = json!({
             "apiVersion": "v1",
             "kind": "Pod",

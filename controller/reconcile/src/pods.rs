@@ -1,10 +1,11 @@
 //! What several controllers ask of pods, or say of them.
 
-use crate::action::{Action, Context, time};
+use crate::action::{Action, Context, EventNote, time};
 use crate::clock::after;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Service, Taint, Toleration};
 use serde_json::json;
+use skiff_api::taints::tolerates;
 use skiff_view::{Key, Labels, Pod, Resource};
 
 /// A node that lives and acknowledges nothing holds up each step of a rollout for so long.
@@ -19,6 +20,17 @@ pub fn resource() -> Resource {
 /// Counts towards what its owner wants.
 pub fn is_active(pod: &Pod) -> bool {
     !pod.is_deleting() && !pod.is_finished()
+}
+
+/// The first of the pod's tolerations that matches a taint.
+pub fn toleration<'a>(pod: &'a Pod, taint: &Taint) -> Option<&'a Toleration> {
+    pod.spec.tolerations.iter().find(|toleration| tolerates(toleration, taint))
+}
+
+/// An event about a pod.
+pub fn event(pod: &Pod, warning: bool, reason: &'static str, message: String) -> EventNote {
+    let (key, uid) = (Key::clone(&pod.identity.key), pod.identity.uid.clone());
+    EventNote { resource: resource(), kind: "Pod".into(), key, uid, warning, reason, message }
 }
 
 /// Since when the pod is Ready.

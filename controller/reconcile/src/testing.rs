@@ -81,6 +81,7 @@ impl World {
         let settings = Settings {
             ca: "authority".into(),
             eviction_grace_ms: 1500,
+            stateful_failover: Default::default(),
             event_ttl_seconds: 3600,
             balancer_pool: Vec::new(),
             pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 16)],

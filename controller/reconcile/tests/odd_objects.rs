@@ -13,6 +13,7 @@ fn every_controller_plans_for_odd_objects() {
     let settings = Settings {
         ca: "authority".into(),
         eviction_grace_ms: 1500,
+        stateful_failover: Default::default(),
         event_ttl_seconds: 3600,
         balancer_pool: Vec::new(),
         pod_ranges: vec![skiff_reconcile::PodRange::of([10, 42, 0, 0], 16)],

@@ -58,7 +58,7 @@ pub use metadata::Labels;
 pub use network_policy::NetworkPolicy;
 pub use news::{Change, Changes};
 pub use owner::Owner;
-pub use pod::{Condition, End, Pod};
+pub use pod::{Condition, End, Lease, Pod};
 pub use sets::ReplicaSet;
 pub use shared::{Publisher, SharedView};
 pub use skiff_api::object::{Key, Resource};

@@ -9,6 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaimTemplate;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
 use serde::Deserialize;
+use skiff_api::fencing::{FAILOVER, LEASE, LEASED, SPARE_FOR};
 use skiff_api::quantity::Quantity;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,6 +59,20 @@ pub struct Pod {
     pub disrupted: Option<Box<Condition>>,
     /// Whether it was told that no node can take it (`PodScheduled` is false).
     pub is_unschedulable: bool,
+    /// The annotation `skiff.dev/failover`.
+    pub failover: Option<Arc<str>>,
+    pub lease: Lease,
+    /// The uid of the pod on a lost node that this one was created to stand in for.
+    pub spare_for: Option<Box<str>>,
+}
+
+/// The state of a pod's fencing lease (`skiff_api::fencing`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lease {
+    None,
+    Requested,
+    /// Its node has confirmed the current request.
+    Armed,
 }
 
 /// A condition as it stands.
@@ -111,6 +126,7 @@ struct ConditionJson {
     kind: String,
     status: String,
     reason: Option<String>,
+    message: Option<String>,
     #[serde(deserialize_with = "time")]
     last_transition_time: Option<Timestamp>,
 }
@@ -139,6 +155,16 @@ struct Terminated {
 }
 
 impl Status {
+    /// `requested`: the value of the pod's lease annotation.
+    fn lease(&self, requested: Option<&String>) -> Lease {
+        let confirms = |c: &ConditionJson| c.kind == LEASED && c.status == "True" && c.message.as_ref() == requested;
+        match requested {
+            None => Lease::None,
+            Some(_) if self.conditions.iter().any(confirms) => Lease::Armed,
+            Some(_) => Lease::Requested,
+        }
+    }
+
     fn containers(&self) -> impl Iterator<Item = &ContainerJson> {
         self.init_container_statuses.iter().chain(&self.container_statuses)
     }
@@ -207,7 +233,15 @@ impl Row for Pod {
         let disrupted = condition("DisruptionTarget").filter(|told| told.holds).map(Box::new);
         let volumes = std::mem::take(&mut spec.volumes);
         count_what_is_held(&mut spec, &status);
+        let spare_for = rest.annotations.get(SPARE_FOR).map(|uid| uid.as_str().into());
+        if spare_for.is_some() {
+            // A spare may be gone in seconds, so no running pod is stopped to make room for it.
+            spec.preemption_policy = Some("Never".into());
+        }
         Pod {
+            failover: rest.annotations.get(FAILOVER).map(|policy| shared.words.share(policy.clone())),
+            lease: status.lease(rest.annotations.get(LEASE)),
+            spare_for,
             ephemeral: volumes.iter().filter_map(|volume| volume.template(&identity.key.name)).collect(),
             claims: volumes.into_iter().filter_map(|volume| volume.claim(&identity.key.name)).collect(),
             devices: devices::named(std::mem::take(&mut spec.resource_claims), &status.resource_claim_statuses),

@@ -156,6 +156,7 @@ impl Pod {
                 "an earlier version made this pod, which knew neither AppArmor nor devices; delete it and make it anew";
             return Err(Error::Helper(why.into()));
         }
+        let _ = self.watch().wait_for(|state| !state.is_frozen() || state.gone).await;
         let request = self.prepare(spec)?;
         let id = request.spec.id.clone();
         let _turn = self.shared.runtime.turns.take().await;
@@ -274,9 +275,20 @@ impl Pod {
         Ok(Hold(connection))
     }
 
-    /// Kills everything when CLOCK_BOOTTIME reaches the deadline, also when no agent is left to do it; 0 lifts it.
-    pub async fn set_lease(&self, deadline_boottime_ms: u64) -> Result<()> {
-        self.ask(&Request::Lease { deadline_boottime_ms }, &[]).await?.reply().await.map(drop)
+    /// Lets the containers run until CLOCK_BOOTTIME reaches the deadline, or a later one set before; no agent is needed to enforce it. With `freeze` they are
+    /// frozen then, and resume on the next call with `freeze`. Otherwise they are killed for good.
+    pub async fn set_lease(&self, deadline_boottime_ms: u64, freeze: bool) -> Result<()> {
+        self.ask(&Request::Lease { deadline_boottime_ms, freeze }, &[]).await?.reply().await.map(drop)
+    }
+
+    /// Lets the containers run without a lease. A helper from before 0.2.0 cannot be given one again.
+    pub async fn release_lease(&self) -> Result<()> {
+        const A_CENTURY_MS: u64 = 100 * 365 * 24 * 3600 * 1000;
+        self.synced().await;
+        match self.state() {
+            PodState { lease: None, synced: true, .. } => self.set_lease(A_CENTURY_MS, false).await,
+            _ => self.ask(&Request::Release, &[]).await?.reply().await.map(drop),
+        }
     }
 
     /// Forgets an ended container: its files, control group and state. Its log stays.

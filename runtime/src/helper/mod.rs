@@ -12,6 +12,7 @@ mod exec;
 mod host_devices;
 mod identity;
 mod init;
+mod lease;
 mod logs;
 mod mounts;
 mod sandbox;

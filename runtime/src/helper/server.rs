@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
@@ -16,8 +16,8 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use super::channel::{Packet, pause};
 use super::container::Container;
 use super::exec::Exec;
+use super::lease::Lease;
 use super::sandbox::Sandbox;
-use super::warden::Warden;
 use super::{HelperConfig, HelperRecord, RECORD_FILE};
 use crate::error::{Context, Result, on};
 use crate::spec::{ExecSpec, Phase, PodState};
@@ -37,7 +37,7 @@ struct Connection {
     over: bool,
 }
 
-const FENCED: &str = "the pod's lease has passed: it may run elsewhere by now, so nothing starts here any more";
+const FENCED: &str = "the pod's fencing lease has expired: it may be running on another node";
 
 /// What a ready descriptor is.
 #[derive(Clone, Copy)]
@@ -60,16 +60,13 @@ pub struct Server {
     sandbox: Sandbox,
     listener: UnixListener,
     signals: SignalFd,
-    lease: OwnedFd,
-    /// When the lease ends, milliseconds since boot, and who else looks at that; None: there was none yet.
-    leased: Option<(u64, Warden)>,
+    lease: Lease,
     connections: BTreeMap<u64, Connection>,
     next_connection: u64,
     containers: Vec<Container>,
     execs: BTreeMap<i32, Exec>,
     /// First process of the PID namespace that the containers share.
     pause: Option<i32>,
-    fenced: bool,
     stopping: Option<u64>,
 }
 
@@ -83,11 +80,7 @@ impl Server {
         set.thread_block().context(|| "block signals".into())?;
         let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;
         let signals = SignalFd::with_flags(&set, flags).context(|| "open a signal descriptor".into())?;
-        let timer_flags = libc::TFD_CLOEXEC | libc::TFD_NONBLOCK;
-        // SAFETY: no pointers; on success the descriptor is new and ours.
-        let lease = sys::check(unsafe { libc::timerfd_create(libc::CLOCK_BOOTTIME, timer_flags) } as libc::c_long)
-            .map(|fd| unsafe { OwnedFd::from_raw_fd(fd as RawFd) })
-            .context(|| "open a timer".into())?;
+        let lease = Lease::new(config.cgroup.clone()).context(|| "open a timer".into())?;
         let pause = match config.spec.share_process_namespace && !config.spec.host_pid {
             true => Some(pause().context(|| "start the pod's first process".into())?),
             false => None,
@@ -106,13 +99,11 @@ impl Server {
             listener,
             signals,
             lease,
-            leased: None,
             connections: BTreeMap::new(),
             next_connection: 0,
             containers: Vec::new(),
             execs: BTreeMap::new(),
             pause,
-            fenced: false,
             stopping: None,
         })
     }
@@ -161,7 +152,7 @@ impl Server {
         };
         add(self.listener.as_raw_fd(), libc::POLLIN, Token::Listener);
         add(self.signals.as_raw_fd(), libc::POLLIN, Token::Signals);
-        add(self.lease.as_raw_fd(), libc::POLLIN, Token::Lease);
+        add(self.lease.timer(), libc::POLLIN, Token::Lease);
         for (id, connection) in &self.connections {
             let writing = if connection.out.is_empty() { 0 } else { libc::POLLOUT };
             add(connection.socket.as_raw_fd(), libc::POLLIN | writing, Token::Connection(*id));
@@ -194,11 +185,7 @@ impl Server {
                 while let Ok(Some(_)) = self.signals.read_signal() {}
                 self.reap();
             }
-            Token::Lease => {
-                let mut count = [0u8; 8];
-                let _ = nix::unistd::read(&self.lease, &mut count);
-                self.fence();
-            }
+            Token::Lease => self.change_lease(Lease::check),
             // All of them are seen to below, after each round.
             Token::Attached => {}
             Token::Connection(id) => self.serve(id, events),
@@ -290,8 +277,14 @@ impl Server {
             Request::Watch => (self.watch(id), Vec::new()),
             Request::Hold => (self.hold(id), Vec::new()),
             Request::Remove { container } => (self.remove(&container)?, Vec::new()),
-            Request::Lease { deadline_boottime_ms } => {
-                self.renew(deadline_boottime_ms)?;
+            Request::Lease { deadline_boottime_ms, freeze } => {
+                let renewed = self.change_lease(|lease| lease.renew(deadline_boottime_ms, freeze));
+                renewed.map_err(|error| format!("set the lease: {error}"))?;
+                self.may_run()?;
+                (Reply::Done, Vec::new())
+            }
+            Request::Release => {
+                self.change_lease(Lease::release);
                 (Reply::Done, Vec::new())
             }
         };
@@ -300,6 +293,7 @@ impl Server {
     }
 
     fn exec(&mut self, id: u64, spec: &ExecSpec, fds: Vec<OwnedFd>) -> std::result::Result<(), String> {
+        self.may_run()?;
         self.running(&spec.container)?;
         let stdio = match (spec.tty, <[OwnedFd; 3]>::try_from(fds)) {
             (true, _) => None,
@@ -325,6 +319,10 @@ impl Server {
 
     fn signal(&mut self, id: &str, signal: i32, all: bool) -> std::result::Result<Reply, String> {
         let container = self.running(id)?;
+        if all && signal == libc::SIGKILL {
+            // With cgroup v1, a frozen process dies only when it is thawed too.
+            container.request.cgroup.kill();
+        }
         let pids = if all { container.request.cgroup.pids() } else { vec![container.state.pid] };
         for pid in pids {
             // SAFETY: kill takes no pointers; the processes are this pod's.
@@ -371,13 +369,7 @@ impl Server {
     }
 
     fn start(&mut self, id: u64, request: StartRequest, fds: Vec<OwnedFd>) -> std::result::Result<(), String> {
-        self.notice_end();
-        if self.fenced {
-            return Err(FENCED.into());
-        }
-        if self.config.spec.leased && self.leased.is_none() {
-            return Err("the pod has no lease yet".into());
-        }
+        self.may_run()?;
         if self.stopping.is_some() {
             return Err("the pod is being stopped".into());
         }
@@ -559,55 +551,31 @@ impl Server {
         }
     }
 
-    /// The lease has passed: everything ends, for good.
-    fn fence(&mut self) {
-        self.fenced = true;
-        self.kill_all();
-        self.publish();
-    }
-
-    /// The lease may have passed while the helper itself was stopped: requests from before are not carried out then.
-    fn notice_end(&mut self) {
-        if !self.fenced && self.leased.as_ref().is_some_and(|(until_ms, _)| sys::boottime_ms() >= *until_ms) {
-            self.fence();
-        }
-    }
-
-    /// A lease that has passed is not renewed, and none is made shorter: two may ask at once.
-    fn renew(&mut self, deadline_ms: u64) -> std::result::Result<(), String> {
-        self.notice_end();
-        if self.fenced {
-            return Err(FENCED.into());
-        }
-        let deadline_ms = self.leased.as_ref().map_or(deadline_ms, |(until_ms, _)| deadline_ms.max(*until_ms));
-        self.set_timer(deadline_ms).map_err(|error| format!("set the lease: {error}"))?;
-        match &mut self.leased {
-            Some((until_ms, warden)) => {
-                *until_ms = deadline_ms;
-                warden.renew(deadline_ms);
+    /// Works on the lease, and reports what that changed.
+    fn change_lease<T>(&mut self, change: impl FnOnce(&mut Lease) -> T) -> T {
+        let before = (self.lease.state(), self.lease.has_killed());
+        let result = change(&mut self.lease);
+        if before != (self.lease.state(), self.lease.has_killed()) {
+            if self.lease.has_killed() {
+                // Also processes that have not entered their cgroups yet.
+                self.kill_all();
             }
-            None => {
-                let warden = Warden::begin(&self.config.cgroup, deadline_ms);
-                self.leased =
-                    Some((deadline_ms, warden.map_err(|error| format!("start the lease's warden: {error}"))?));
-            }
+            self.publish();
         }
-        Ok(())
+        result
     }
 
-    fn set_timer(&self, deadline_ms: u64) -> io::Result<()> {
-        let timer = libc::itimerspec { it_interval: sys::timespec(0), it_value: sys::timespec(deadline_ms) };
-        // SAFETY: the timer value outlives the call; the old one is not asked for.
-        let result = unsafe {
-            libc::timerfd_settime(self.lease.as_raw_fd(), libc::TFD_TIMER_ABSTIME, &timer, std::ptr::null_mut())
-        };
-        sys::check(result as libc::c_long).map(drop)
+    /// The lease may have expired while the helper itself was stopped: requests from before are rejected then.
+    fn may_run(&mut self) -> std::result::Result<(), String> {
+        self.change_lease(Lease::check);
+        if self.lease.has_killed() || self.lease.state().frozen { Err(FENCED.into()) } else { Ok(()) }
     }
 
     fn state(&self) -> PodState {
         PodState {
             containers: self.containers.iter().map(|container| container.state.clone()).collect(),
-            fenced: self.fenced,
+            fenced: self.lease.has_killed(),
+            lease: Some(self.lease.state()),
             ..PodState::default()
         }
     }

@@ -1,69 +1,98 @@
-//! A second pair of eyes on a pod's lease: a helper that is stopped cannot kill its containers when their time is over, so a process does that which does nothing else.
+//! The warden: a process that enforces a pod's lease. The helper cannot do that itself, because it may be stopped or busy when the lease expires.
 //!
-//! It shares one number with the helper, the time at which the lease ends, sleeps until then, and looks again. It ends with the helper.
+//! The two share the deadline. Whichever of them replaces it first decides: the helper with a later one, the warden with [`EXPIRED`].
 
 use std::ffi::c_int;
 use std::fs;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::unistd::Pid;
 
 use crate::cgroup::Cgroup;
 use crate::sys;
 
-/// The helper's end.
+const EXPIRED: u64 = 0;
+
+/// Memory that helper and warden share.
+struct Shared {
+    /// Milliseconds since boot.
+    deadline_ms: AtomicU64,
+    freeze: AtomicBool,
+}
+
+/// The helper's handle. Dropping it ends the process, and waits for that.
 pub struct Warden {
-    until_ms: &'static AtomicU64,
+    shared: *const Shared,
+    pid: Pid,
 }
 
 impl Warden {
-    /// Starts the process; `pod`: the group whose children are the containers'.
+    /// Starts the process. `pod` is the parent of the containers' cgroups.
     ///
     /// # Errors
-    /// There is no memory, or no further process may be made.
-    pub fn begin(pod: &Cgroup, until_ms: u64) -> io::Result<Warden> {
-        let shared = shared_number()?;
-        shared.store(until_ms, Ordering::Release);
-        if sys::clone(0)? == 0 {
-            watch(shared, pod);
+    /// There is no memory, or no further process may be created.
+    pub fn begin(pod: &Cgroup, deadline_ms: u64, freeze: bool) -> io::Result<Warden> {
+        let (protection, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_SHARED | libc::MAP_ANONYMOUS);
+        // SAFETY: a new mapping at an address that the kernel chooses overlaps nothing.
+        let at = unsafe { libc::mmap(std::ptr::null_mut(), size_of::<Shared>(), protection, flags, -1, 0) };
+        if at == libc::MAP_FAILED {
+            return Err(io::Error::last_os_error());
         }
-        Ok(Warden { until_ms: shared })
+        // The helper is not its own child, so dropping this before the process exists only unmaps.
+        let mut warden = Warden { shared: at.cast(), pid: Pid::this() };
+        warden.shared().deadline_ms.store(deadline_ms, SeqCst);
+        warden.shared().freeze.store(freeze, SeqCst);
+        match sys::clone(0)? {
+            0 => watch(warden.shared(), pod),
+            pid => warden.pid = Pid::from_raw(pid),
+        }
+        Ok(warden)
     }
 
-    /// The lease ends then, milliseconds since boot: later than before.
-    pub fn renew(&self, until_ms: u64) {
-        self.until_ms.store(until_ms, Ordering::Release);
+    fn shared(&self) -> &Shared {
+        // SAFETY: the mapping is page-aligned, began as zeros, which are valid atomics, and lives as long as `self`.
+        unsafe { &*self.shared }
+    }
+
+    /// Moves the deadline. False if the lease has expired first.
+    pub fn renew(&self, deadline_ms: u64, freeze: bool) -> bool {
+        self.shared().freeze.store(freeze, SeqCst);
+        let renewed = |old_ms| (old_ms > sys::boottime_ms()).then_some(deadline_ms);
+        self.shared().deadline_ms.fetch_update(SeqCst, SeqCst, renewed).is_ok()
     }
 }
 
-/// A number that this process shares with its children. It stays as long as they do.
-fn shared_number() -> io::Result<&'static AtomicU64> {
-    let (protection, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_SHARED | libc::MAP_ANONYMOUS);
-    // SAFETY: a new mapping at a place that the kernel chooses touches nothing that is there.
-    let at = unsafe { libc::mmap(std::ptr::null_mut(), size_of::<AtomicU64>(), protection, flags, -1, 0) };
-    if at == libc::MAP_FAILED {
-        return Err(io::Error::last_os_error());
+impl Drop for Warden {
+    fn drop(&mut self) {
+        // If something else killed it, the helper may have reaped it, and its pid is not ours any more.
+        if waitpid(self.pid, Some(WaitPidFlag::WNOHANG)) == Ok(WaitStatus::StillAlive) {
+            let _ = kill(self.pid, Signal::SIGKILL);
+            let _ = waitpid(self.pid, None);
+        }
+        // SAFETY: the mapping is ours, and no reference to it outlives `self`.
+        unsafe { libc::munmap(self.shared.cast_mut().cast(), size_of::<Shared>()) };
     }
-    // SAFETY: the mapping is aligned to a page, filled with zeros, which are a valid number, and never unmapped.
-    Ok(unsafe { &*at.cast::<AtomicU64>() })
 }
 
-/// The warden's life.
-fn watch(until_ms: &AtomicU64, pod: &Cgroup) -> ! {
+/// The warden's main function.
+fn watch(shared: &Shared, pod: &Cgroup) -> ! {
     let _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
     let _ = nix::sys::prctl::set_name(c"skiff-warden");
     close_all();
-    loop {
-        let until = until_ms.load(Ordering::Acquire);
-        if sys::boottime_ms() >= until {
-            break;
-        }
-        sleep_until(until);
+    let expired = |deadline_ms| (deadline_ms <= sys::boottime_ms()).then_some(EXPIRED);
+    while let Err(deadline_ms) = shared.deadline_ms.fetch_update(SeqCst, SeqCst, expired) {
+        sleep_until(deadline_ms);
     }
-    pod.kill_children();
-    // SAFETY: ends this process and runs nothing of the helper's, whose copy it is.
-    unsafe { libc::_exit(0) }
+    if !shared.freeze.load(SeqCst) || pod.freeze_children(true).is_err() {
+        pod.kill_children();
+    }
+    loop {
+        nix::unistd::pause();
+    }
 }
 
 /// Whatever the helper holds must end when the helper lets it go: the containers' pipes above all.

@@ -264,9 +264,9 @@ fn a_lease_that_passes_kills() -> Result<(), Failed> {
         let pod = fixture.pod("fenced").await?;
         pod.start_container(fixture.container("c", "sleep 100")).await?;
         let now_ms = boottime_ms();
-        pod.set_lease(now_ms + 500).await?;
+        pod.set_lease(now_ms + 2000, false).await?;
         // None is made shorter.
-        pod.set_lease(now_ms).await?;
+        pod.set_lease(now_ms, false).await?;
         equal(pod.wait_exit("c").await?.exit_code, 137)?;
         holds("it says so", pod.watch().wait_for(|state| state.fenced).await.is_ok())?;
         holds("and starts nothing more", pod.start_container(fixture.container("d", "true")).await.is_err())?;
@@ -274,27 +274,41 @@ fn a_lease_that_passes_kills() -> Result<(), Failed> {
     })
 }
 
+/// The warden freezes the container while the helper is stopped. It resumes on a renewal, and is killed without running again when it has moved.
 fn a_lease_ends_also_when_the_helper_is_stopped() -> Result<(), Failed> {
     with(async |fixture| {
-        let spec = PodSpec { id: "leased".into(), leased: true, ..PodSpec::default() };
-        let pod = fixture.runtime.create_pod(spec).await?;
-        let early = pod.start_container(fixture.container("early", "true")).await;
-        holds("nothing starts without a lease", early.is_err())?;
-        pod.set_lease(boottime_ms() + 2000).await?;
-        let pid = pod.start_container(fixture.container("c", "trap '' TERM; sleep 100")).await?;
+        let pod = fixture.pod("leased").await?;
+        let pid = pod.start_container(fixture.container("c", "while echo; do sleep 0.01; done >/dev/null")).await?;
+        // Bytes written so far; nothing once the process is gone.
+        let progress = || {
+            let io = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
+            io.lines().find(|line| line.starts_with("wchar")).map(str::to_owned)
+        };
+        let comes_to = async |runs: bool| {
+            for _ in 0..60 {
+                let before = progress();
+                tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+                if before.is_some() && (before != progress()) == runs {
+                    return true;
+                }
+            }
+            false
+        };
+        pod.set_lease(boottime_ms() + 2000, true).await?;
         let helper = nix::unistd::Pid::from_raw(pod.helper_pid()?);
         nix::sys::signal::kill(helper, Signal::SIGSTOP)?;
-        // Its parent is stopped and cannot bury it: a dead process has no command line.
-        let runs = || std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|command| !command.is_empty());
-        let begun = std::time::Instant::now();
-        while runs() && begun.elapsed().as_secs() < 30 {
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        }
-        let ended = !runs();
+        let frozen = comes_to(false).await;
         nix::sys::signal::kill(helper, Signal::SIGCONT)?;
-        holds("it has ended", ended)?;
-        holds("the lease is not renewed", pod.set_lease(boottime_ms() + 60_000).await.is_err())?;
-        holds("it says so", pod.watch().wait_for(|state| state.fenced).await.is_ok())?;
+        holds("it is frozen", frozen)?;
+        holds("the helper reports it", pod.watch().wait_for(|state| state.is_frozen()).await.is_ok())?;
+        holds("a stale renewal is rejected", pod.set_lease(boottime_ms() - 1, true).await.is_err())?;
+        pod.set_lease(boottime_ms() + 600_000, true).await?;
+        holds("it resumes", comes_to(true).await)?;
+        pod.release_lease().await?;
+        pod.set_lease(boottime_ms() + 2000, true).await?;
+        holds("it is frozen again", pod.watch().wait_for(|state| state.is_frozen()).await.is_ok())?;
+        holds("a moved pod gets no lease", pod.set_lease(boottime_ms() + 600_000, false).await.is_err())?;
+        equal(pod.wait_exit("c").await?.exit_code, 137)?;
         Ok(pod.delete().await?)
     })
 }

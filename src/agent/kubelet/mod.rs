@@ -274,7 +274,7 @@ mod tests {
             std::path::Path::new("/"),
             (Directory::default(), json!({"kubeletconfig": {}}), None),
             Arc::new(|_| ()),
-            Arc::new(|| [0, 0, 7, 0, 0, 0]),
+            Arc::new(|| Box::pin(async { [0, 0, 7, 0, 0, 0] })),
             Router::new(),
         );
         let check = async |path: &str, code: u16, part: &str| {

@@ -67,7 +67,10 @@ impl Link {
     ) -> Result<(), tonic::Status> {
         let mut answers = wire::client(channel).heartbeat(ReceiverStream::new(beats)).await?.into_inner();
         while let Some(answer) = answers.message().await? {
-            every_ms.store(u64::from(answer.every_ms).clamp(BEAT_MIN_MS, BEAT_MAX_MS), Ordering::Relaxed);
+            // The oldest servers respond to every heartbeat and request no interval.
+            if answer.every_ms > 0 {
+                every_ms.store(u64::from(answer.every_ms).clamp(BEAT_MIN_MS, BEAT_MAX_MS), Ordering::Relaxed);
+            }
             if let Some(sent_ms) = sent.at(answer.renewed) {
                 let renew = |lease: &mut skiff_pods::Lease| {
                     lease.renew(sent_ms + LEASE_MS, answer.revision, boottime_ms());
@@ -93,8 +96,8 @@ impl Link {
                 applied: self.inner.applied.load(Ordering::Acquire),
                 stance: skiff_identity::stance(&self.inner.trust.pem(), shown),
                 usage: is_news.then(|| usage.borrow_and_update().clone()).flatten(),
-                // Also for pods that a StatefulSet has let go: their helpers keep to the time. One who hears of it is there always.
-                holds: self.inner.holds.load(Ordering::Acquire) || self.inner.lease.receiver_count() > 1,
+                // The pods' context has one receiver; each further one is a fenced pod's.
+                holds: self.inner.lease.receiver_count() > 1,
             };
             // Before it leaves: the servers count from when it comes.
             sent.note(sequence);

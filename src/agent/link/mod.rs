@@ -22,7 +22,7 @@ use outage::Outage;
 use outbox::Outbox;
 use skiff_identity::{Own, Token, Trust};
 use skiff_manager::supervise;
-use skiff_pods::{Lease, Report, is_needed};
+use skiff_pods::{Lease, Report};
 use skiff_proto::fleet as pb;
 use skiff_proto::fleet::from_agent::Message as Up;
 use skiff_proto::news::{Hearing, News};
@@ -66,8 +66,6 @@ struct Inner {
     beat_now: watch::Sender<u64>,
     /// What this node and its pods use: told with the next heartbeat.
     usage: watch::Sender<Option<pb::Usage>>,
-    /// There are pods here that must never run twice.
-    holds: AtomicBool,
     lease: watch::Sender<Lease>,
     /// A drill keeps this node from its servers until then.
     silent_until: Mutex<Option<Instant>>,
@@ -129,7 +127,6 @@ impl Link {
             applied: AtomicU64::new(0),
             beat_now: watch::Sender::new(0),
             usage: watch::Sender::new(None),
-            holds: AtomicBool::new(false),
             lease: watch::Sender::new(Lease::default()),
             silent_until: Mutex::default(),
             tokens: Mutex::default(),
@@ -361,7 +358,8 @@ impl Link {
         let node = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         let is_restored = lock(&inner.outage).is_restored(&self.addresses());
         let revision = if is_restored { 0 } else { inner.tables.borrow().desired.revision };
-        let register = pb::Register { node, node_json: object.to_string().into(), revision };
+        let capabilities = skiff_proto::capabilities::of_agent();
+        let register = pb::Register { node, node_json: object.to_string().into(), revision, capabilities };
         send.send(pb::FromAgent { message: Some(Up::Register(register)) }).await?;
         let mut client = wire::client(self.channel(addr)?);
         let ended = |status: &tonic::Status| match status.code() {
@@ -439,10 +437,6 @@ impl Link {
         lock(&self.inner.outbox).heard(&tables.desired, &news.objects);
         let ready = lock(&self.inner.state).is_ready();
         let is_mistaken = is_mistaken(&tables, self.inner.machine.name(), ready, &news.objects);
-        let holds = tables.desired.pods.values().any(|pod| is_needed(pod, &tables.desired));
-        if self.inner.holds.swap(holds, Ordering::AcqRel) != holds {
-            self.inner.beat_now.send_modify(|n| *n += 1);
-        }
         self.inner.tables.send_replace(Arc::new(tables));
         if is_mistaken || lock(&self.inner.outbox).is_spoken_for() {
             lock(&self.inner.corrections).ask(Instant::now());

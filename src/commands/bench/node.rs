@@ -56,7 +56,7 @@ pub async fn measure(runs: usize, table: &mut Table) -> anyhow::Result<()> {
             let all = items(&nodes).filter(|n| is_ready(n)).count() == 3;
             Ok(all && world.pods("app%3Dweb").await?.len() == REPLICAS)
         };
-        world.until("the node is back and its replaced pods are gone", PATIENCE, adopted).await?;
+        world.until("the node is back and the spares are gone", PATIENCE, adopted).await?;
         returned.add(back.elapsed());
     }
     table.times("node lost to endpoints withdrawn", &withdrawn);

@@ -32,6 +32,8 @@ pub async fn measure(most: usize, table: &mut Table) -> anyhow::Result<()> {
     image(&store)?;
     store.export(IMAGE, std::fs::File::create(&archive)?)?;
     api.put_image(&archive).await?;
+    std::fs::remove_file(archive)?;
+    std::fs::remove_dir_all(cluster.dir.join("image"))?;
     let agent = cluster.host.status()?.nodes.into_iter().find(|node| node.name == "a1").and_then(|node| node.pid);
     let agent = cluster.host.outer_pid(agent.context("the agent does not run")?)?;
 

@@ -7,6 +7,7 @@ use super::writer::Writer;
 use crate::commands::cluster::{is_ready, items};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
+use skiff_api::fencing::LEASED;
 use skiff_local::Direction;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -128,10 +129,6 @@ fn on_lost_node(pod: &Value) -> bool {
     pod["spec"]["nodeName"] == LOST_NODE
 }
 
-fn container_id(pod: &Value) -> String {
-    pod["status"]["containerStatuses"][0]["containerID"].as_str().unwrap_or_default().to_owned()
-}
-
 /// Runs work that ends.
 pub async fn run_job(world: &World<'_>, report: &mut Report) -> anyhow::Result<()> {
     step("a Job of three pods, two at a time");
@@ -148,10 +145,8 @@ pub async fn run_job(world: &World<'_>, report: &mut Report) -> anyhow::Result<(
 /// What a lost node had, and since when it is lost.
 pub struct Lost {
     at: Instant,
-    /// Pods of web, by uid.
-    replaced: Vec<String>,
-    /// The container that nothing replaces.
-    keeper: String,
+    /// The processes of its pods of web and of the pod without a controller, by pod name.
+    processes: Vec<(String, Vec<i32>)>,
 }
 
 pub async fn lose_node(world: &World<'_>, report: &mut Report) -> anyhow::Result<Lost> {
@@ -164,15 +159,16 @@ pub async fn lose_node(world: &World<'_>, report: &mut Report) -> anyhow::Result
         };
         world.until("the pods of the node run", PATIENCE, runs_there).await?;
     }
-    let keeper = container_id(&world.pod("keeper").await?);
-    let replaced: Vec<String> = world
-        .ready_web()
-        .await?
-        .iter()
-        .filter(|p| on_lost_node(p))
-        .filter_map(|p| p["metadata"]["uid"].as_str().map(String::from))
-        .collect();
-    report.check("pods of web ran on the node", !replaced.is_empty(), replaced.len().to_string());
+    let is_leased = || async {
+        let pod = world.pod(QUEUE).await?;
+        let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
+        Ok(conditions.any(|condition| condition["type"] == LEASED && condition["status"] == "True"))
+    };
+    world.until("the StatefulSet's pod has a lease", PATIENCE, is_leased).await?;
+    let web = world.ready_web().await?;
+    let web: Vec<_> = web.iter().filter(|p| on_lost_node(p)).filter_map(|p| p["metadata"]["name"].as_str()).collect();
+    report.check("pods of web ran on the node", !web.is_empty(), web.len().to_string());
+    let processes = web.into_iter().chain(["keeper"]).map(|name| (name.to_owned(), processes_of(name))).collect();
     let (from, lost) = (now_ms(), Instant::now());
     host.kill(LOST_NODE, Signal::SIGKILL)?;
     host.cut(LOST_NODE, Direction::Both)?;
@@ -190,49 +186,54 @@ pub async fn lose_node(world: &World<'_>, report: &mut Report) -> anyhow::Result
     let taken_in_ms = now_ms();
     report.time("the other nodes' rules follow", lost.elapsed(), Some(Duration::from_secs(2)));
     let replaced_elsewhere = || async { Ok(world.ready_web().await?.iter().filter(|p| !on_lost_node(p)).count() == 6) };
-    world.until("replacements are Ready", PATIENCE, replaced_elsewhere).await?;
-    report.time("node lost, replacements Ready", lost.elapsed(), Some(Duration::from_secs(5)));
+    world.until("spare replicas are Ready", PATIENCE, replaced_elsewhere).await?;
+    report.time("node lost, spare replicas Ready", lost.elapsed(), Some(Duration::from_secs(3)));
     tokio::time::sleep(Duration::from_millis(REQUEST_TIMEOUT_MS + 1500)).await;
     let before = between(world, from, taken_in_ms).await?;
     report.count("requests failed until the endpoints were withdrawn", before.failed);
     let after = between(world, taken_in_ms + 1, now_ms()).await?;
     failed(report, "requests failed once they were withdrawn", &after);
-    Ok(Lost { at: lost, replaced, keeper })
+    Ok(Lost { at: lost, processes })
 }
 
 /// Waits until the StatefulSet's pod serves from another node, and looks all the time whether it runs twice: all nodes' processes are this machine's.
 pub async fn fence(world: &World<'_>, report: &mut Report, lost: &Lost) -> anyhow::Result<()> {
-    step("what must never run twice: the lost node ends it, then another one starts it");
+    step("a fenced StatefulSet: the lost node freezes its pod, then another node starts it");
     let twice = AtomicBool::new(false);
     let moved = || async {
-        twice.fetch_or(processes_of(QUEUE).len() > 1, Ordering::Relaxed);
+        twice.fetch_or(processes_of(QUEUE).into_iter().filter(|pid| !is_frozen(*pid)).count() > 1, Ordering::Relaxed);
         let pod = world.pod(QUEUE).await?;
         Ok(is_ready(&pod) && !on_lost_node(&pod))
     };
     world.until("the StatefulSet's pod serves elsewhere", PATIENCE, moved).await?;
-    report.time("node lost, the StatefulSet's pod serves elsewhere", lost.at.elapsed(), Some(Duration::from_secs(10)));
+    report.time("node lost, the StatefulSet's pod serves elsewhere", lost.at.elapsed(), Some(Duration::from_secs(8)));
     let never = !twice.into_inner();
     report.check("it never ran twice", never, if never { "yes" } else { "no" });
     Ok(())
 }
 
 pub async fn take_node_back(world: &World<'_>, report: &mut Report, lost: &Lost) -> anyhow::Result<()> {
-    let (host, Lost { replaced, keeper, .. }) = (&world.cluster.host, lost);
+    let host = &world.cluster.host;
     step("the node comes back");
     let back = Instant::now();
     host.heal(LOST_NODE)?;
     host.restart(LOST_NODE)?;
-    let adopted = || async {
+    let settled = || async {
         let pods = world.pods("app%3Dweb").await?;
-        let stopped = !pods.iter().any(|p| replaced.iter().any(|uid| p["metadata"]["uid"] == uid.as_str()));
-        Ok(stopped && is_ready(&world.pod("keeper").await?))
+        let is_moved_pod_gone = processes_of(QUEUE).len() == 1;
+        Ok(pods.len() == 6 && pods.iter().all(is_ready) && is_ready(&world.pod("keeper").await?) && is_moved_pod_gone)
     };
-    world.until("the node is adopted", PATIENCE, adopted).await?;
-    report.time("node back, replaced pods stopped, the rest adopted", back.elapsed(), None);
-    let pod = world.pod("keeper").await?;
-    let same = container_id(&pod) == *keeper && pod["status"]["containerStatuses"][0]["restartCount"] == 0;
-    report.check("the pod that nothing replaced kept its process", same, if same { "yes" } else { "no" });
+    world.until("the spares and the frozen pod are gone", PATIENCE, settled).await?;
+    report.time("node back, spares removed, the frozen pod killed", back.elapsed(), None);
+    let kept = lost.processes.iter().filter(|(name, before)| !before.is_empty() && processes_of(name) == *before);
+    report.exactly("its other pods that kept their processes", kept.count() as u64, lost.processes.len() as u64);
     Ok(())
+}
+
+/// Whether a process sleeps in the cgroup freezer: uninterruptibly with cgroup v1, in the delivery of signals with v2.
+fn is_frozen(pid: i32) -> bool {
+    let read = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    read("status").contains("State:\tD") || ["do_freezer_trap", "get_signal"].contains(&read("wchan").as_str())
 }
 
 /// The processes in the containers of pods with this name, as this machine's root sees them.

@@ -8,15 +8,16 @@ use crate::client::Api;
 use crate::commands::cluster::{is_owned_by, is_ready, items};
 use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
-use skiff_api::fencing::LAPSED_MS;
+use skiff_api::fencing::{Failover, LAPSED_MS};
+use skiff_reconcile::failover::{Policy, policy};
 use skiff_scheduler::Decision;
-use skiff_view::{Key, Pod};
+use skiff_view::{Key, Lease, Pod};
 use std::fmt::Write as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// A silence is noticed after so long, and pods are replaced after the servers' usual grace.
-const REPLACED_MS: u64 = 1000 + 1500;
+/// A silence is noticed after so long, and spares start after the default grace.
+const REPLACED_MS: u64 = 1000 + 500;
 /// What a pod takes to start, where nothing is known of it, and at most.
 const START_S: i64 = 1;
 const START_MAX_S: i64 = 60;
@@ -119,7 +120,7 @@ fn plan(cluster: &mut WhatIf, node: &str) -> anyhow::Result<Vec<Row>> {
     let mut rows = Vec::new();
     for ((key, pod), why) in there.into_iter().zip(&mut stays) {
         let owner = pod.identity.controller();
-        let fate = why.take().map_or_else(|| fate(&decisions, &key, &pod, cluster.view.runs_once(&pod)), Fate::Down);
+        let fate = why.take().map_or_else(|| fate(&decisions, &key, &pod, pod.lease == Lease::Armed), Fate::Down);
         rows.push(Row { owner: owner.map(|owner| owner.uid.clone()).unwrap_or_default(), pod: key, fate });
     }
     Ok(rows)
@@ -127,12 +128,12 @@ fn plan(cluster: &mut WhatIf, node: &str) -> anyhow::Result<Vec<Row>> {
 
 /// Why nobody makes another pod in its place; None where somebody does.
 fn why_it_stays(cluster: &WhatIf, pod: &Pod) -> Option<String> {
-    let Some(owner) = pod.identity.controller() else { return Some("nobody makes another one".into()) };
-    let volume = || cluster.view.volume_that_holds(pod)?.metadata.name.clone();
-    match &*owner.kind {
-        "DaemonSet" => Some("it is the node's own".into()),
-        "Job" => Some("another one starts after 5 minutes".into()),
-        _ => volume().map(|volume| format!("only this node has volume {volume}")),
+    // The servers' flag and the namespace's annotation show in the lease.
+    match policy(&cluster.view, Failover::Wait, pod) {
+        _ if pod.lease == Lease::Armed => None,
+        Policy::Spare => None,
+        Policy::Fence => Some("its node has not confirmed a lease for it".into()),
+        Policy::Wait(why) => Some(why.to_string()),
     }
 }
 
@@ -208,11 +209,15 @@ mod tests {
                 "spec": {"nodeName": "a", "schedulerName": "default-scheduler", "containers": [container]}, "status": {"phase": "Running"}}),
             )
         };
+        let mut fenced = pod("db-0", Some("StatefulSet"), "1");
+        fenced.1["metadata"]["annotations"] = json!({skiff_api::fencing::LEASE: "1"});
+        fenced.1["status"]["conditions"] =
+            json!([{"type": skiff_api::fencing::LEASED, "status": "True", "message": "1"}]);
         let objects = [
             node("a", "8"),
             node("b", "2"),
             pod("alone", None, "0"),
-            pod("db-0", Some("StatefulSet"), "1"),
+            fenced,
             pod("large", Some("ReplicaSet"), "4"),
             pod("log", Some("DaemonSet"), "0"),
             pod("web", Some("ReplicaSet"), "1"),
@@ -221,11 +226,11 @@ mod tests {
         let rows = plan(&mut WhatIf::of(objects).unwrap(), "a").unwrap();
         let expect = "\
 POD      SERVES AGAIN  WHERE
-d/alone  with a        nobody makes another one
+d/alone  with a        it has no controller. To move it in seconds, run it in a StatefulSet with the annotation skiff.dev/failover: fence
 d/db-0   after 7 s     on b
 d/large  with a        no other node takes it: 0/1 nodes are available: 1 Insufficient cpu.
-d/log    with a        it is the node's own
-d/web    after 4 s     on b
+d/log    with a        it belongs to its node
+d/web    after 3 s     on b
 ";
         assert_eq!(text("a", &rows, None), expect);
         assert_eq!(text("a", &[], None), "No pod runs on node a: its loss costs nothing.\n");

@@ -85,7 +85,7 @@ fn set(site: &Site<'_>, (name, user, client): (&str, u32, &str)) -> Value {
     ]);
     json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": name}, "spec": {
         "serviceName": name, "selector": {"matchLabels": labels},
-        "template": {"metadata": {"labels": labels}, "spec": {"terminationGracePeriodSeconds": 1, "securityContext": {"fsGroup": user},
+        "template": {"metadata": {"labels": labels, "annotations": {"skiff.dev/failover": "fence"}}, "spec": {"terminationGracePeriodSeconds": 1, "securityContext": {"fsGroup": user},
             "containers": containers, "volumes": [{"name": "pool", "hostPath": {"path": site.pool}}]}},
         "volumeClaimTemplates": [{"metadata": {"name": "data"},
             "spec": {"storageClassName": "moving", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "256Mi"}}}}],

@@ -1,15 +1,15 @@
 //! What goes, and what has to stay: owners, finalizers, namespaces, and pods that are driven away from their nodes.
 
-use super::facts::{bound_to, is_going, is_living};
+use super::facts::{bound_to, is_going, is_living, origin, set_of};
 use super::{CONTROLLED, DRIVEN, HELD, ORPHANS, PLAN_MS, PODS_FIRST, Violation};
 use k8s_openapi::api::core::v1::Node;
-use skiff_view::{Change, Identity, Key, Pod, View};
+use skiff_api::fencing::Failover;
+use skiff_reconcile::failover::{Policy, policy};
+use skiff_view::{Change, Identity, Key, Lease, Pod, View};
 use std::collections::{BTreeMap, BTreeSet};
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
-/// Whose pods are made anew as soon as their node is lost.
-const REPLACED_BY: [&str; 3] = ["ReplicaSet", "ReplicationController", "StatefulSet"];
 /// Held by a client.
 pub const HOLD: &str = "example.com/hold";
 
@@ -163,11 +163,21 @@ fn pods_first(view: &View, change: &Change) -> Result<(), Violation> {
 /// Pods of a node that was lost long ago have been replaced.
 pub fn replaced(view: &View, node: &str) -> Result<(), Violation> {
     let mut there = view.pods.iter().filter(|(_, pod)| bound_to(pod) == Some(node));
-    // Others stay with their node for longer, or for ever: daemons, and who has data there.
-    let is_replaced =
-        |pod: &Pod| pod.identity.controller().is_some_and(|owner| REPLACED_BY.contains(&owner.kind.as_str()));
-    let is_held = |pod: &Pod| view.volume_that_holds(pod).is_some();
-    let left = there.find(|(_, pod)| is_replaced(pod) && !is_held(pod) && is_living(pod));
+    let has_spare = |pod: &Pod| {
+        let mut others = view.pods.values().filter(|other| is_living(other) && bound_to(other) != Some(node));
+        others.any(|other| origin(other) == origin(pod))
+    };
+    // A quota may reject the spare, and a set that is being deleted creates none.
+    let may_create = |pod: &Pod| {
+        view.resource_quotas.namespace(&pod.identity.key.namespace).next().is_none()
+            && set_of(view, pod).is_none_or(|set| !set.whole.identity.deleting)
+    };
+    let is_overdue = |pod: &Pod| match policy(view, Failover::Fence, pod) {
+        Policy::Spare => may_create(pod) && !has_spare(pod),
+        Policy::Fence => pod.lease == Lease::Armed,
+        Policy::Wait(_) => false,
+    };
+    let left = there.find(|(_, pod)| is_living(pod) && is_overdue(pod));
     left.map_or(Ok(()), |(key, pod)| {
         let detail = format!("{key} ({}) counts though {node} is lost", pod.identity.uid);
         Err(Violation::new(super::REPLACED, detail))

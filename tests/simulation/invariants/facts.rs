@@ -11,6 +11,11 @@ pub fn is_living(pod: &Pod) -> bool {
     !pod.is_deleting() && !pod.is_finished()
 }
 
+/// What a pod has in common with its spares.
+pub fn origin(pod: &Pod) -> &str {
+    pod.spare_for.as_deref().unwrap_or(&pod.identity.uid)
+}
+
 pub fn bound_to(pod: &Pod) -> Option<&str> {
     pod.node.as_deref()
 }
@@ -76,11 +81,16 @@ pub fn sets<'v>(view: &'v View, deployment: &'v Deployment) -> impl Iterator<Ite
     all.filter(|set| controller(&set.whole.identity) == Some(uid(&deployment.metadata)))
 }
 
-/// The pods that a set controls, dying and dead ones too.
+/// The pods that a set controls, dying and dead ones too. Of a living pod and its spares, one counts: a ready one if there is any.
 pub fn pods<'v>(view: &'v View, set: &'v ReplicaSet) -> impl Iterator<Item = &'v Pod> {
     let identity = &set.whole.identity;
     let all = view.pods.namespace(&identity.key.namespace).map(|(_, pod)| &**pod);
-    all.filter(|pod| controller(&pod.identity) == Some(&identity.uid))
+    let all: Vec<&Pod> = all.filter(|pod| controller(&pod.identity) == Some(&identity.uid)).collect();
+    let counts = |pod: &&Pod| {
+        let replica = all.iter().filter(|other| is_living(other) && origin(other) == origin(pod));
+        !is_living(pod) || replica.max_by_key(|other| other.is_ready()).is_some_and(|one| std::ptr::eq(*one, *pod))
+    };
+    all.iter().copied().filter(counts).collect::<Vec<_>>().into_iter()
 }
 
 pub fn set_of<'v>(view: &'v View, pod: &'v Pod) -> Option<&'v ReplicaSet> {

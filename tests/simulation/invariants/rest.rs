@@ -1,6 +1,6 @@
 //! What is so when nothing happens any more.
 
-use super::facts::{asked, bound_to, controller, is_living, is_meant, pods, sets};
+use super::facts::{asked, bound_to, controller, is_living, is_meant, origin, pods, sets};
 use super::{
     NAMESPACES, OWNERS, PLACED, QUOTA, REPLICAS, REVISIONS, SETTLES, STATUS, STRAYS, Violation, binding, endpoints,
 };
@@ -16,6 +16,7 @@ pub fn settled(view: &View) -> Result<(), Violation> {
     owners(view)?;
     view.deployments.iter().try_for_each(|(key, deployment)| rolled(view, key, deployment))?;
     view.replica_sets.iter().try_for_each(|(key, set)| complete(view, key, set))?;
+    spares(view)?;
     placed(view, |_| true)?;
     quotas(view)?;
     view.services.iter().try_for_each(|(key, _)| endpoints::at_rest(view, key))
@@ -40,6 +41,14 @@ fn owners(view: &View) -> Result<(), Violation> {
     }
     let lost = view.pods.iter().find(|(_, p)| bound_to(p).is_some_and(|n| view.nodes.get(&Key::new("", n)).is_none()));
     lost.map_or(Ok(()), |(key, _)| Err(Violation::new(OWNERS, format!("{key} is left of its node"))))
+}
+
+/// No replica has two pods when all nodes are back.
+fn spares(view: &View) -> Result<(), Violation> {
+    let mut replicas = BTreeSet::new();
+    let twice =
+        view.pods.iter().find(|(_, pod)| is_living(pod) && !replicas.insert((controller(&pod.identity), origin(pod))));
+    twice.map_or(Ok(()), |(key, _)| Err(Violation::new(REPLICAS, format!("{key} is one of two pods of a replica"))))
 }
 
 fn refused(set: &v1::ReplicaSet) -> bool {

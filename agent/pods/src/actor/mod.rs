@@ -4,6 +4,7 @@
 //! here waits for a process, an image or a network. So a pod that hangs hurts nobody, and a deletion is heard at once.
 
 mod disruption;
+mod fencing;
 mod outcome;
 mod publish;
 mod resize;
@@ -85,6 +86,8 @@ enum Event {
         attempt: u32,
         news: News,
     },
+    /// The request for a fencing lease that is armed now; None: the lease was released.
+    Leased(Option<String>),
     /// It took too much of the node, and of what.
     Evicted(String),
 }
@@ -106,8 +109,7 @@ pub struct Actor {
     paths: PodPaths,
     observed: Observed,
     made: Option<RuntimePod>,
-    /// Renews the lease of a pod that must never run twice.
-    keeper: Option<AbortOnDropHandle<()>>,
+    fencing: fencing::Fencing,
     states: Option<watch::Receiver<RuntimeState>>,
     /// Looks at what the pod writes.
     storage: Option<AbortOnDropHandle<()>>,
@@ -163,7 +165,7 @@ impl Actor {
             paths,
             observed,
             made: None,
-            keeper: None,
+            fencing: Default::default(),
             states: None,
             storage: None,
             strain,
@@ -325,7 +327,6 @@ impl Actor {
             || next.pod.metadata.annotations != self.current.pod.metadata.annotations;
         self.current = next;
         recall(&self.current.pod, &mut self.observed, now_ms());
-        self.keep_lease();
         if objects_changed {
             // What was missing may be there now.
             for seen in self.observed.containers.values_mut() {
@@ -392,16 +393,6 @@ impl Actor {
             }))
         });
         self.made = Some(made);
-        self.keep_lease();
-    }
-
-    /// Renews the lease of a pod that must never run twice; also of one that was made without, by an earlier agent or before a StatefulSet took it up.
-    fn keep_lease(&mut self) {
-        let Some(made) = self.made.as_ref().filter(|_| self.keeper.is_none()) else { return };
-        let level = self.ctx.now();
-        if made.spec().leased || level.synced && lease::is_needed(self.pod(), &level) {
-            self.keeper = Some(AbortOnDropHandle::new(tokio::spawn(self.ctx.leave().keep(made.clone()))));
-        }
     }
 
     async fn event(&self, container: Option<&str>, warning: bool, reason: &str, message: String) {
@@ -452,7 +443,14 @@ impl Actor {
     fn create_sandbox(&mut self) {
         self.observed.sandbox = Sandbox::Creating;
         let (ctx, pod, paths, sender) = (self.ctx.clone(), self.pod().clone(), self.paths.clone(), self.sender.clone());
+        let keeper = lease::request(&pod).map(|_| ctx.keeper(&pod));
         tokio::spawn(async move {
+            if let Some(keeper) = keeper
+                && !keeper.may_mount().await
+            {
+                let why = "The pod was moved or deleted while it waited for its fencing lease".to_owned();
+                return drop(sender.send(Event::Sandbox(Err(("Fenced", why)))).await);
+            }
             let work = prepare::sandbox(&ctx, &pod, &paths);
             let result = caught("sandbox", &identity(&pod).uid, work).await;
             let result = match result {
@@ -474,7 +472,7 @@ impl Actor {
         self.observed.sandbox = Sandbox::TearingDown;
         self.live.values().for_each(|live| live.cancel.cancel());
         self.live.clear();
-        (self.states, self.keeper, self.storage) = (None, None, None);
+        (self.states, self.fencing, self.storage) = (None, Default::default(), None);
         // Nobody reads the volumes of a pod that is over, and it may have filled the disk.
         let unused = self.observed.end.is_some().then(|| self.paths.volumes());
         let (ctx, pod, made, sender) = (self.ctx.clone(), self.pod().clone(), self.made.take(), self.sender.clone());
@@ -484,7 +482,8 @@ impl Actor {
                 caught("tear down", &identity(&pod).uid, work).await.flatten()
             };
             while let Err(why) = down().await {
-                tracing::warn!(pod = %identity(&pod).uid, "tear down: {why}; trying again");
+                let id = identity(&pod);
+                tracing::warn!(namespace = id.namespace, pod = id.name, "cannot tear the pod down, retrying: {why}");
                 tokio::time::sleep(Duration::from_millis(RETRY_MS)).await;
             }
             if let Some(dir) = unused {

@@ -8,7 +8,7 @@ use super::{Actor, CONFIG_RETRY_MS, Event, SETUP_FIRST_MS, SETUP_LONGEST_MS};
 use crate::context::now_ms;
 use crate::life::addresses::Addresses;
 use crate::life::backoff::Backoff;
-use crate::life::observed::{End, Exit, Sandbox, Stage, Volumes, container_id};
+use crate::life::observed::{Exit, Sandbox, Stage, Volumes, container_id};
 use crate::life::plan::EVICTED;
 use crate::life::restart::{restarts, start_over};
 use crate::pressure::excess::tell_of_forks;
@@ -34,6 +34,10 @@ impl Actor {
             let found = state.containers.iter().find(|container| container.id == id);
             let exit = match found {
                 Some(ended) if ended.phase == Phase::Exited => Some(self.exit_of(&name, attempt, ended)),
+                Some(_) if state.fenced => {
+                    let killed = Exit { id: id.clone(), code: 137, reason: "Error".into(), ..Exit::default() };
+                    Some(Exit { started_ms: found.map_or(0, |c| c.started_ms), finished_ms: now_ms(), ..killed })
+                }
                 Some(_) if !state.gone => None,
                 None if !state.gone && !state.synced => None,
                 _ => Some(Exit {
@@ -68,10 +72,7 @@ impl Actor {
             self.event(None, false, "SandboxChanged", "Pod sandbox changed, it will be killed and re-created.".into())
                 .await;
         }
-        if state.fenced && self.observed.end.is_none() {
-            let message = "The node lost its lease on the pod, which may run elsewhere by now".into();
-            self.observed.end = Some(End { failed: true, reason: "NodeLost".into(), message });
-        }
+        self.observe_lease(&state).await;
     }
 
     /// Containers that the record lists as running have ended if the sandbox is gone, as after a power cut.
@@ -167,6 +168,7 @@ impl Actor {
             Event::Files { first, result } => self.files_written(first, result, now).await,
             Event::Started { name, attempt, result } => self.started(&name, attempt, result, now).await,
             Event::Probe { name, attempt, news } => self.probed(&name, attempt, news).await,
+            Event::Leased(request) => self.leased(request),
             Event::Evicted(message) => drop(self.fail(EVICTED, message).await),
         }
     }
@@ -273,8 +275,9 @@ impl Actor {
     }
 
     async fn probed(&mut self, name: &str, attempt: u32, news: News) {
+        let is_frozen = self.made.as_ref().is_some_and(|made| made.state().is_frozen());
         let seen = self.seen(name);
-        if seen.attempt != attempt || !matches!(seen.stage, Stage::Running { .. }) {
+        if is_frozen || seen.attempt != attempt || !matches!(seen.stage, Stage::Running { .. }) {
             return;
         }
         match news {

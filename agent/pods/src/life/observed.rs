@@ -38,6 +38,9 @@ pub struct Observed {
     /// Its node, which wants it gone, waits no longer than this for a container.
     #[serde(default)]
     pub grace_seconds_max: Option<u64>,
+    /// The request for a fencing lease that is in force: no container runs without that lease, in this sandbox or a later one.
+    #[serde(default)]
+    pub lease: Option<String>,
     /// Everything is removed.
     pub cleaned: bool,
 }

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
+use skiff_api::fencing::LEASED;
 
 use crate::life::observed::{ContainerObserved, Exit, Observed, Resize, Sandbox, Stage, container_id};
 use crate::life::plan::initialized;
@@ -88,6 +89,7 @@ pub fn status(pod: &Pod, observed: &Observed, situation: &Situation, before: &Po
     let mut all = conditions.all(spec, ready_to_start, init_done, &init_containers, &containers);
     all.extend(conditions.resize(&observed.resize));
     all.extend(conditions.restarting(all_again_ms(spec, observed).is_some()));
+    all.extend(conditions.leased(observed.lease.as_deref()));
     conditions.disrupted(observed.disruption.as_deref(), &mut all);
     status.conditions = Some(all);
     // A pod that was over before anything began has no containers to tell of: its own reason is what tools show.
@@ -322,7 +324,7 @@ impl Conditions<'_> {
     /// Conditions that somebody else writes.
     fn others(&self) -> impl Iterator<Item = &PodCondition> {
         let written = self.pod.status.as_ref().and_then(|status| status.conditions.as_ref());
-        let ours = |kind: &str| OWN.contains(&kind) || RESIZE.contains(&kind) || kind == RESTARTING;
+        let ours = |kind: &str| OWN.contains(&kind) || RESIZE.contains(&kind) || [RESTARTING, LEASED].contains(&kind);
         written.into_iter().flatten().filter(move |condition| !ours(&condition.type_))
     }
 
@@ -343,6 +345,15 @@ impl Conditions<'_> {
         }
         let said = self.before.conditions.iter().flatten().any(|condition| condition.type_ == RESTARTING);
         said.then(|| self.says(RESTARTING, "False", "", String::new()))
+    }
+
+    /// Confirms a request for a fencing lease to the control plane.
+    fn leased(&self, request: Option<&str>) -> Option<PodCondition> {
+        let said = self.before.conditions.iter().flatten().any(|condition| condition.type_ == LEASED);
+        match request {
+            Some(request) => Some(self.says(LEASED, "True", "LeaseArmed", request.to_owned())),
+            None => said.then(|| self.says(LEASED, "False", "", String::new())),
+        }
     }
 
     /// Takes the place of what was said of the same before.

@@ -22,8 +22,8 @@ pub fn identity(pod: &Pod) -> PodIdentity {
 
 /// The runtime's pod.
 ///
-/// `pids_max`: most processes and threads in all of its containers; 0 for no limit. `leased`: it must never run twice.
-pub fn pod_spec(pod: &Pod, hostname: &str, places: &[Place], pids_max: u64, leased: bool) -> PodSpec {
+/// `pids_max`: most processes and threads in all of its containers; 0 for no limit.
+pub fn pod_spec(pod: &Pod, hostname: &str, places: &[Place], pids_max: u64) -> PodSpec {
     let id = identity(pod);
     let spec = pod.spec.as_ref();
     let flag = |flag: Option<bool>| flag.unwrap_or(false);
@@ -45,7 +45,7 @@ pub fn pod_spec(pod: &Pod, hostname: &str, places: &[Place], pids_max: u64, leas
         // Guaranteed pods stand beside the two other classes, as under a kubelet.
         class: Some(qos_class(pod)).filter(|class| *class != "Guaranteed").unwrap_or_default().to_lowercase(),
         resources: Resources { pids: pids_max, ..pod_resources(pod) },
-        leased,
+        leased: false,
         ..PodSpec::default()
     }
 }

@@ -14,7 +14,6 @@ use skiff_runtime::{Make, Pod as RuntimePod, private};
 use crate::context::{Context, now_ms};
 use crate::desired::Desired;
 use crate::life::addresses::Addresses;
-use crate::life::lease;
 use crate::spec::admit;
 use crate::spec::critical::is_static;
 use crate::spec::fields::Situation;
@@ -49,7 +48,7 @@ pub async fn sandbox(
     ctx.deps.claims.prepare(pod).await.map_err(unprepared)?;
     let hostname = files::hostname(pod, &ctx.config.node_name);
     let kernel_name = files::kernel_hostname(pod, &hostname, &ctx.config.cluster_domain).map_err(fail)?;
-    let mut spec = pod_spec(pod, &kernel_name, &places, ctx.config.pod_pids_max, lease::is_needed(pod, &level));
+    let mut spec = pod_spec(pod, &kernel_name, &places, ctx.config.pod_pids_max);
     spec.user_ranges = admit::has_own_users(pod).then(|| ctx.config.user_ranges.clone());
     spec.resources.huge_pages = huge_pages::limits(pod, None, ctx.deps.runtime.huge_pages());
     let host_network = spec.host_network;

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::life::addresses::Addresses;
+use crate::life::lease;
 use crate::life::observed::container_id;
 use crate::probes::check::{Look, Target};
 use crate::spec::admit;
@@ -23,8 +24,8 @@ use crate::steps::pull::{Pull, of_peers};
 use crate::storage::volumes::{self, Content, Place};
 use crate::traits::{EnsuredImage, PullPolicy};
 
-/// How long a pod waits for leave to run before it says so.
-const LEAVE_LATE: Duration = Duration::from_secs(5);
+/// How long a pod waits for its fencing lease before an event reports it.
+const LEASE_LATE: Duration = Duration::from_secs(5);
 
 /// Everything that a start needs.
 #[derive(Clone)]
@@ -191,7 +192,7 @@ impl Starter {
         self.prepare_files(container, attempt).map_err(|error| failed(error.to_string()))?;
         self.event(container, false, "Created", format!("Created container: {}", container.name)).await;
         let id = spec.id.clone();
-        self.take_leave().await?;
+        self.wait_for_lease().await?;
         if let Err(error) = self.made.start_container(spec).await {
             let _ = self.made.remove_container(&id).await;
             return Err(match error {
@@ -224,31 +225,21 @@ impl Starter {
         given.ok_or(StartError::Cancelled)?.map_err(StartError::Config)
     }
 
-    /// A pod that must never run twice waits here until this node may run it, and is still to.
-    async fn take_leave(&self) -> Result<(), StartError> {
-        if !self.made.spec().leased {
+    /// A fenced pod waits here until its helper has a lease.
+    async fn wait_for_lease(&self) -> Result<(), StartError> {
+        let id = identity(&self.pod);
+        let listed = self.ctx.now().pods.get(&(id.namespace, id.name)).cloned();
+        if listed.iter().chain([&self.pod]).all(|pod| lease::request(pod).is_none()) {
             return Ok(());
         }
-        let mut leave = self.ctx.leave();
-        let mut taken = std::pin::pin!(leave.take(&self.made));
-        let late = tokio::time::sleep(LEAVE_LATE);
-        tokio::select! {
-            // Whether it has passed is the helper's to say.
-            _ = &mut taken => {}
-            () = self.cancel.cancelled() => return Err(StartError::Cancelled),
-            () = late => {
-                let why = "The pod must never run twice, and no server that leads has let this node run it yet";
-                self.ctx.event(&self.pod, None, true, "WaitingForLease", why.into()).await;
-                tokio::select! {
-                    _ = taken => {}
-                    () = self.cancel.cancelled() => return Err(StartError::Cancelled),
-                }
-            }
-        }
-        let id = identity(&self.pod);
-        let is_it = |pod: &Pod| pod.metadata.uid.as_ref() == Some(&id.uid) && pod.metadata.deletion_timestamp.is_none();
-        let wanted = self.ctx.now().pods.get(&(id.namespace, id.name)).is_some_and(|pod| is_it(pod));
-        if wanted { Ok(()) } else { Err(StartError::Cancelled) }
+        let armed = self.ctx.keeper(&self.pod).may_start(&self.made);
+        let mut armed = std::pin::pin!(self.cancel.run_until_cancelled(armed));
+        let Ok(in_time) = tokio::time::timeout(LEASE_LATE, &mut armed).await else {
+            let why = "The pod is fenced, and the leader has not granted this node a lease yet";
+            self.ctx.event(&self.pod, None, true, "WaitingForLease", why.into()).await;
+            return armed.await.ok_or(StartError::Cancelled);
+        };
+        in_time.ok_or(StartError::Cancelled)
     }
 
     /// Where probes and hooks find the container.

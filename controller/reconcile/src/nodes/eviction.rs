@@ -1,24 +1,22 @@
-//! Which pods must leave a node: those that do not bear its `NoExecute` taints, or not for so long.
+//! Taint-based eviction: deletes the pods that do not tolerate a node's `NoExecute` taints, or no longer.
 //!
-//! A silent node counts as tainted from the moment its silence was noticed. Pods that leave get a deletion timestamp: whoever made them makes
-//! others, while the node, if it comes back, stops just those and keeps the rest running. When more than half of the nodes are silent, the fault is
-//! elsewhere, and nothing leaves for that reason.
+//! A lost node counts as tainted from the moment it was found silent. When more than half of the nodes are silent, the fault is assumed to be elsewhere and
+//! silence evicts nothing.
 //!
 //! Source of the rules: Kubernetes documentation, "Taints and Tolerations", "Taint based Evictions".
 
-use super::fenced::{self, Way};
-use super::{NOT_READY, UNREACHABLE, name};
-use crate::action::{Action, Context, EventNote, Plan, time};
+use super::{NOT_READY, UNREACHABLE, fenced, name};
+use crate::action::{Action, Context, Plan};
 use crate::clock::after;
-use crate::pods;
+use crate::{parent, pods};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Taint};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use skiff_api::bug;
-use skiff_api::taints::tolerates;
-use skiff_view::{Key, Pod};
+use skiff_view::Pod;
 
-/// What admission writes into every pod that does not say how long it bears a node's silence, seconds.
-const DEFAULT_TOLERATION: i64 = 300;
+/// How long a pod without a toleration stays on a lost node: what admission writes into new pods.
+const DEFAULT_TOLERATION: SignedDuration = SignedDuration::from_secs(300);
 
 /// While nothing may be moved, it is looked at this often whether that is over.
 const PARTITIONED_AGAIN: SignedDuration = SignedDuration::from_secs(1);
@@ -32,22 +30,14 @@ pub fn plan(c: &Context<'_>, node: &Node, lost: Option<Timestamp>, plan: &mut Pl
     if taints.is_empty() {
         return;
     }
-    let grace = SignedDuration::from_millis(c.settings.eviction_grace_ms);
-    for (key, pod) in c.view.pods_on(name(node)) {
-        let way = if moves.is_some() { fenced::way(c, node, key, pod, plan) } else { Way::Ordinary };
-        let leaves = match way {
-            Way::Stays => continue,
-            Way::Ended if pod.is_deleting() => Some(c.now),
-            _ if !pods::is_active(pod) => continue,
-            way => {
-                let ended = way == Way::Ended && pod.identity.controller().is_some();
-                leaves_at(pod, &taints, grace, ended || is_replaced(pod))
-            }
-        };
-        match leaves {
-            Some(at) if at <= c.now => evict(c, node, (key, pod), moves.is_some(), way == Way::Ended, plan),
-            Some(at) if !bug!("grace_never_ends") => plan.again(at),
-            _ => {}
+    for (_, pod) in c.view.pods_on(name(node)) {
+        if moves.is_some() && fenced::plan(c, node, pod, plan) || !pods::is_active(pod) {
+            continue;
+        }
+        match leaves_at(pod, &taints) {
+            Some((at, taint)) if at <= c.now => evict(c, node, pod, taint, plan),
+            Some((at, _)) => plan.again(at),
+            None => {}
         }
     }
 }
@@ -63,75 +53,40 @@ fn taints(node: &Node, lost: Option<Timestamp>) -> Vec<Taint> {
         .collect();
     if let Some(since) = lost {
         taints.retain(|t| t.key != NOT_READY);
-        let silence = Taint { time_added: Some(time(since)), ..Taint::default() };
+        let silence = Taint { time_added: Some(Time(since)), ..Taint::default() };
         taints.push(Taint { key: UNREACHABLE.into(), effect: "NoExecute".into(), ..silence });
     }
     taints
 }
 
-/// Whether somebody makes another pod in its place as soon as it is to go.
-fn is_replaced(pod: &Pod) -> bool {
-    pod.identity.controller().is_some_and(|o| ["ReplicaSet", "ReplicationController"].contains(&&*o.kind))
-}
-
-/// When a pod must leave a node with these taints; None: never.
-///
-/// The default toleration of a node's silence counts as the operator's grace, for pods that are `replaced`: a policy is judged when the
-/// node is lost, not copied into pods. What nobody would replace keeps the whole time: it may still be running over there.
-fn leaves_at(pod: &Pod, taints: &[Taint], grace: SignedDuration, replaced: bool) -> Option<Timestamp> {
+/// When a pod must leave a node with these taints, and for which of them; None: never.
+fn leaves_at<'a>(pod: &Pod, taints: &'a [Taint]) -> Option<(Timestamp, &'a Taint)> {
     let leaves = taints.iter().filter_map(|taint| {
-        let since = taint.time_added.as_ref().map(|t| t.0);
-        let bears = pod.spec.tolerations.iter().find(|t| tolerates(t, taint));
-        let is_silence = taint.key == UNREACHABLE && replaced;
-        let stay = match bears {
-            None if is_silence => grace,
+        let stay = match pods::toleration(pod, taint) {
+            Some(toleration) => SignedDuration::from_secs(toleration.toleration_seconds?.max(0)),
+            None if taint.key == UNREACHABLE => DEFAULT_TOLERATION,
             None => SignedDuration::ZERO,
-            Some(toleration) => match toleration.toleration_seconds? {
-                DEFAULT_TOLERATION if is_silence => grace,
-                seconds => SignedDuration::from_secs(seconds.max(0)),
-            },
         };
-        // A taint that says no time is given one in this same plan; until then only those leave who do not bear it at all.
-        match since {
-            Some(since) => Some(after(since, stay)),
-            None if stay.is_zero() => Some(Timestamp::MIN),
-            None => None,
+        // A taint without a time gets one in this same plan; until then only pods that do not tolerate it at all leave.
+        match &taint.time_added {
+            Some(since) => Some((after(since.0, stay), taint)),
+            None => stay.is_zero().then_some((Timestamp::MIN, taint)),
         }
     });
-    leaves.min()
+    leaves.min_by_key(|(at, _)| *at)
 }
 
-/// `ended`: it does not run any more, so its object goes at once.
-fn evict(c: &Context<'_>, node: &Node, (key, pod): (&Key, &Pod), lost: bool, ended: bool, plan: &mut Plan) {
+fn evict(c: &Context<'_>, node: &Node, pod: &Pod, taint: &Taint, plan: &mut Plan) {
     if pod.disrupted.is_none() {
         let message = "Taint manager: deleting due to NoExecute taint";
         plan.push(pods::disrupted(pod, c.now, "DeletionByTaintManager", message));
     }
-    if ended && !pod.is_finished() {
-        plan.push(pods::failed(key, pod));
-    }
-    let uid = pod.identity.uid.clone();
-    plan.push(Action::Delete {
-        resource: pods::resource(),
-        key: key.clone(),
-        uid: uid.clone(),
-        resource_version: None,
-        propagation: None,
-        grace_seconds: ended.then_some(0),
-    });
-    let message = match lost {
-        true => format!("Replacing the pod: its node {} stopped sending heartbeats", name(node)),
-        false => format!("Stopping the pod: it does not tolerate a NoExecute taint of its node {}", name(node)),
+    plan.push(parent::delete(pod));
+    let message = match taint.key.as_str() {
+        UNREACHABLE => format!("Deleting the pod: node {} has been unreachable for its tolerationSeconds", name(node)),
+        key => format!("Deleting the pod: it does not tolerate the NoExecute taint {key} of node {}", name(node)),
     };
-    plan.push(Action::Event(EventNote {
-        resource: pods::resource(),
-        kind: "Pod".into(),
-        key: key.clone(),
-        uid,
-        warning: false,
-        reason: "TaintManagerEviction",
-        message,
-    }));
+    plan.push(Action::Event(pods::event(pod, false, "TaintManagerEviction", message)));
 }
 
 #[cfg(test)]
@@ -140,7 +95,7 @@ mod tests {
     use crate::Controller as _;
     use crate::action::{Liveness, NodeLiveness, Settings};
     use serde_json::{Value, json};
-    use skiff_view::View;
+    use skiff_view::{Key, View};
 
     const GRACE_MS: i64 = 1500;
 
@@ -176,6 +131,7 @@ mod tests {
         let settings = Settings {
             ca: String::new(),
             eviction_grace_ms: GRACE_MS,
+            stateful_failover: Default::default(),
             event_ttl_seconds: 3600,
             balancer_pool: Vec::new(),
             pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 16)],
@@ -193,19 +149,19 @@ mod tests {
     }
 
     #[test]
-    fn pods_are_replaced_after_the_grace_and_never_when_most_nodes_are_silent() {
+    fn replicas_are_deleted_after_their_toleration_and_never_when_most_nodes_are_silent() {
         let check = |nodes, lost, after_ms, evicted| {
             let view = cluster(nodes, json!([]), default_tolerations(), true);
             let (leaves, again) = planned(&view, lost, after_ms);
             assert_eq!(leaves, evicted, "{nodes} nodes, {lost} lost, {after_ms} ms");
             assert!(leaves || lost == 0 || again, "it must be looked at again");
         };
-        check(3, 0, 5000, false);
-        check(3, 1, 1000, false);
-        check(3, 1, 1500, true);
-        check(2, 1, 1500, true);
-        check(3, 2, 9000, false);
-        check(1, 1, 9000, false);
+        check(3, 0, 300_000, false);
+        check(3, 1, 299_999, false);
+        check(3, 1, 300_000, true);
+        check(2, 1, 300_000, true);
+        check(3, 2, 900_000, false);
+        check(1, 1, 900_000, false);
     }
 
     #[test]
@@ -217,6 +173,7 @@ mod tests {
         let bears = |seconds: Value| json!([{"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": seconds}]);
         check(default_tolerations(), false, 299_000, false);
         check(default_tolerations(), false, 300_000, true);
+        check(json!([]), true, 299_000, false);
         check(bears(json!(10)), true, 9_000, false);
         check(bears(json!(10)), true, 10_000, true);
         check(bears(json!(i64::MAX)), true, 1_000_000_000, false);
@@ -252,6 +209,7 @@ mod tests {
         let settings = Settings {
             ca: String::new(),
             eviction_grace_ms: 0,
+            stateful_failover: Default::default(),
             event_ttl_seconds: 0,
             balancer_pool: Vec::new(),
             pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 25)],
@@ -294,6 +252,7 @@ mod tests {
         let settings = Settings {
             ca: String::new(),
             eviction_grace_ms: 0,
+            stateful_failover: Default::default(),
             event_ttl_seconds: 0,
             balancer_pool: Vec::new(),
             pod_ranges: vec![crate::PodRange::of([10, 42, 0, 0], 25)],

@@ -1,133 +1,112 @@
-//! How pods leave a lost node that must never run twice: when the node has ended them by itself, and then whole, so that each can start elsewhere under its name.
-//!
-//! One that has a volume which only that node can reach could start nowhere else: it is left to its tolerations, and says why.
+//! Moves fenced pods off a lost node once their leases have expired, and explains in an event why other pods stay.
 
 use super::name;
-use crate::action::{Context, EventNote, Plan};
+use crate::action::{Action, Context, Plan};
+use crate::failover::{Policy, Wait, policy};
 use crate::pods;
 use k8s_openapi::api::core::v1::Node;
 use skiff_api::bug;
-use skiff_api::fencing::{FENCES, is_marked};
-use skiff_view::{Key, Pod};
+use skiff_api::fencing::{FENCES, annotation, is_marked};
+use skiff_view::{Key, Lease, Pod};
 
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Way {
-    /// As all others do.
-    Ordinary,
-    /// It may still run over there.
-    Stays,
-    /// It has ended, though nobody has said so.
-    Ended,
+/// Plans for one pod of a lost node. True if the pod is fenced: then its tolerations do not apply.
+pub(super) fn plan(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) -> bool {
+    let policy = policy(c.view, c.settings.stateful_failover, pod);
+    // An older agent confirms nothing, and leases these pods on its own.
+    let is_leased = match annotation(node, FENCES) {
+        Some(_) => c.view.runs_once(pod),
+        None => pod.lease == Lease::Armed || bug!("moved_without_a_lease"),
+    };
+    let why = match policy {
+        Policy::Fence if is_leased => {
+            // The node gets no new lease before the mark is removed, and that is planned after all that is planned here.
+            let has_expired = c.liveness.has_lapsed(name(node)) && is_marked(node);
+            if has_expired || bug!("moved_before_the_lease_ends") {
+                move_pod(c, node, pod, plan);
+            }
+            return true;
+        }
+        Policy::Fence => "its node has not confirmed a lease for it, so it may still be running".into(),
+        Policy::Spare | Policy::Wait(Wait::BelongsToNode) => return false,
+        Policy::Wait(why) => why.to_string(),
+    };
+    if pods::is_active(pod) {
+        let message = format!("Node {} stopped sending heartbeats. The pod is not replaced: {why}", name(node));
+        plan.actions.extend(pods::event(pod, true, "NotMoved", message).once(c.view));
+    }
+    false
 }
 
-pub(super) fn way(c: &Context<'_>, node: &Node, key: &Key, pod: &Pod, plan: &mut Plan) -> Way {
-    let keeps_to_it = node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(FENCES));
-    if !keeps_to_it || !c.view.runs_once(pod) {
-        return Way::Ordinary;
+/// Removes the pod's object at once, so that its controller creates another.
+fn move_pod(c: &Context<'_>, node: &Node, pod: &Pod, plan: &mut Plan) {
+    let key = &pod.identity.key;
+    if pod.is_deleting() && pod.deletion_grace_seconds == Some(0) {
+        // A finalizer holds it. Its Job waits for a final phase.
+        plan.actions.extend((!pod.is_finished()).then(|| pods::failed(key, pod)));
+        return;
     }
-    if let Some(volume) = c.view.volume_that_holds(pod).and_then(|volume| volume.metadata.name.as_deref()) {
-        plan.actions.extend(stays(node, key, pod, volume).once(c.view));
-        return Way::Ordinary;
+    if pod.is_finished() && !pod.is_deleting() {
+        return;
     }
-    // The mark goes only after all that is planned here: a node gets no new leave before.
-    match c.liveness.has_lapsed(name(node)) && is_marked(node) || bug!("moved_before_the_lease_ends") {
-        true => Way::Ended,
-        false => Way::Stays,
-    }
-}
-
-fn stays(node: &Node, key: &Key, pod: &Pod, volume: &str) -> EventNote {
-    EventNote {
+    // This write fails if the lease was withdrawn meanwhile, and then the deletion is not sent.
+    plan.push(pods::disrupted(pod, c.now, "DeletionByTaintManager", "Fenced: the lease on its lost node has expired"));
+    plan.push(Action::Delete {
         resource: pods::resource(),
-        kind: "Pod".into(),
-        key: key.clone(),
+        key: Key::clone(key),
         uid: pod.identity.uid.clone(),
-        warning: true,
-        reason: "NotMoved",
-        message: format!(
-            "Node {} stopped sending heartbeats, and nobody else has volume {volume}: the pod starts again when the node is back",
-            name(node)
-        ),
-    }
+        resource_version: None,
+        propagation: None,
+        grace_seconds: Some(0),
+    });
+    let message =
+        format!("Moving the pod: node {} stopped sending heartbeats and the pod's lease has expired", name(node));
+    plan.push(Action::Event(pods::event(pod, true, "TaintManagerEviction", message)));
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Nodes, UNREACHABLE};
+    use super::super::{Nodes, TTL, UNREACHABLE};
     use super::*;
-    use crate::testing::{World, object};
+    use crate::testing::{World, merge, object, owned_by};
     use serde_json::{Value, json};
+    use skiff_api::fencing::{FAILOVER, LEASE, LEASED};
 
-    /// What becomes of a StatefulSet's pod on a node that is lost.
     #[test]
-    fn a_pod_that_must_not_run_twice_goes_when_its_node_has_ended_it() {
-        let node = |name: &str, fences: bool, marked: bool| {
-            let annotations = if fences { json!({FENCES: "true", super::super::TTL: "0"}) } else { json!({}) };
-            let taints = if marked {
-                json!([{"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": "1970-01-01T00:16:35Z"}])
-            } else {
-                json!([])
-            };
-            let rest = json!({"metadata": {"annotations": annotations}, "spec": {"podCIDR": "10.42.0.0/24", "taints": taints},
+    fn a_pod_moves_only_after_a_confirmed_lease_has_expired() {
+        let check = |what: &str, node_patch: Value, pod_patch: Value, lapsed: bool, expect: &str| {
+            let taints = json!([{"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": "1970-01-01T00:16:35Z"}]);
+            let node = json!({"metadata": {"annotations": {TTL: "0"}}, "spec": {"podCIDR": "10.42.0.0/24", "taints": taints},
                 "status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
-            object("v1", "Node", name, rest)
-        };
-        let pod = |rest: Value| {
-            let owner = json!([{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "db", "controller": true}]);
-            let mut pod = object(
-                "v1",
-                "Pod",
-                "db-0",
-                json!({"metadata": {"ownerReferences": owner}, "spec": {"nodeName": "n", "containers": [],
-                "tolerations": [{"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300}],
-                "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]}, "status": {"phase": "Running"}}),
-            );
-            crate::testing::merge(&mut pod, rest);
-            pod
-        };
-        let volume = |host: Option<&str>| {
-            let only = host.map(|host| {
-                json!({"required": {"nodeSelectorTerms": [
-                {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [host]}]}]}})
-            });
-            let claim = object("v1", "PersistentVolumeClaim", "data", json!({"spec": {"volumeName": "pv"}}));
-            let spec = json!({"claimRef": {"namespace": "d", "name": "data", "uid": "data"}, "nodeAffinity": only});
-            [claim, object("v1", "PersistentVolume", "pv", json!({"spec": spec}))]
-        };
-        let check = |what: &str, node_: Value, pod: Value, host: Option<&str>, lapsed: bool, expect: &str| {
-            let others = ["x", "y"].map(|name| node(name, true, false));
-            let objects = [vec![node_, pod], others.into(), volume(host).into()].concat();
-            let world = World::of(objects).silent(&["n"]);
+            let mut nodes = ["n", "x", "y"].map(|name| object("v1", "Node", name, node.clone()));
+            merge(&mut nodes[0], node_patch);
+            let pod = json!({
+                "metadata": {"ownerReferences": owned_by("apps/v1", "StatefulSet", "db"), "annotations": {FAILOVER: "fence", LEASE: "5"}},
+                "spec": {"nodeName": "n", "containers": []},
+                "status": {"phase": "Running", "conditions": [{"type": LEASED, "status": "True", "message": "5"}]}});
+            let mut pod = object("v1", "Pod", "db-0", pod);
+            merge(&mut pod, pod_patch);
+            let world = World::of(nodes.into_iter().chain([pod])).silent(&["n"]);
             let world = if lapsed { world.lapsed() } else { world };
             let lines = world.lines(&world.plan(&Nodes, "n"));
-            let said = lines.iter().find(|line| line.starts_with("delete") || line.contains("NotMoved"));
-            assert_eq!(said.map_or("", |line| line.split(':').next().unwrap()), expect, "{what}: {lines:?}");
+            let acts =
+                |line: &&String| ["delete", "patch pods", "warning Pod"].iter().any(|verb| line.starts_with(verb));
+            let first = lines.iter().find(acts).and_then(|line| line.split(':').next());
+            assert_eq!(first.unwrap_or_default(), expect, "{what}: {lines:?}");
         };
-        let n = || node("n", true, true);
-        check("it may still run", n(), pod(json!({})), None, false, "");
-        check("its lease is over", n(), pod(json!({})), None, true, "delete pods d/db-0 0s");
-        let deleted = json!({"metadata": {"deletionTimestamp": "1970-01-01T00:16:39Z"}});
-        check("deleted before", n(), pod(deleted), None, true, "delete pods d/db-0 0s");
-        check("nobody sees yet that it is lost", node("n", true, false), pod(json!({})), None, true, "");
-        check("its node keeps to no lease", node("n", false, true), pod(json!({})), None, true, "");
-        check("only the node has its volume", n(), pod(json!({})), Some("n"), true, "warning Pod d/db-0 NotMoved");
-        let claim = |mode: &str| {
-            let spec = json!({"claimRef": {"namespace": "d", "name": "data", "uid": "data"}, "accessModes": [mode], "csi": {}});
-            let claim = object("v1", "PersistentVolumeClaim", "data", json!({"spec": {"volumeName": "pv"}}));
-            vec![claim, object("v1", "PersistentVolume", "pv", json!({"spec": spec}))]
-        };
-        for (mode, expect) in [("ReadWriteOnce", ""), ("ReadWriteMany", "delete pods d/db-0")] {
-            let replaced = json!({"metadata": {"ownerReferences": [{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "db", "uid": "db", "controller": true}]}});
-            let objects =
-                [vec![n(), pod(replaced)], ["x", "y"].map(|name| node(name, true, false)).into(), claim(mode)];
-            let world = World::of(objects.concat()).silent(&["n"]);
-            let lines = world.lines(&world.plan(&Nodes, "n"));
-            let said = lines.iter().find(|line| line.starts_with("delete"));
-            assert_eq!(said.map_or("", |line| line.trim()), expect, "of a Deployment, with a volume {mode}: {lines:?}");
-        }
-        let patient = json!({"spec": {"tolerations": [{"operator": "Exists"}]}});
-        check("it wants to stay", n(), pod(patient), None, true, "");
-        let done = json!({"status": {"phase": "Succeeded"}});
-        check("it has finished", n(), pod(done), None, true, "");
+        let (moves, stays) = ("delete pods d/db-0 0s", "warning Pod d/db-0 NotMoved");
+        let annotated = |name: &str, value: &str| json!({"metadata": {"annotations": {name: value}}});
+        let deleted = |grace: i64| json!({"metadata": {"deletionTimestamp": "1970-01-01T00:16:39Z", "deletionGracePeriodSeconds": grace}});
+        let unconfirmed = || json!({"status": {"conditions": []}});
+        check("the lease lasts", json!({}), json!({}), false, "");
+        check("the lease has expired", json!({}), json!({}), true, moves);
+        check("the node is not marked yet", json!({"spec": {"taints": []}}), json!({}), true, "");
+        check("never confirmed", json!({}), unconfirmed(), true, stays);
+        check("an earlier request was confirmed", json!({}), annotated(LEASE, "6"), true, stays);
+        check("opted out", json!({}), annotated(FAILOVER, "wait"), true, stays);
+        check("an older agent", annotated(FENCES, "true"), unconfirmed(), true, moves);
+        check("opted out, on an older agent", annotated(FENCES, "true"), annotated(FAILOVER, "wait"), true, stays);
+        check("terminating", json!({}), deleted(30), true, moves);
+        check("held by a finalizer", json!({}), deleted(0), true, "patch pods d/db-0/status status.phase=Failed");
+        check("finished", json!({}), json!({"status": {"phase": "Succeeded"}}), true, "");
     }
 }

@@ -3,6 +3,7 @@
 
 mod eviction;
 mod fenced;
+mod leases;
 mod subnets;
 #[cfg(test)]
 mod tests;
@@ -15,6 +16,7 @@ use skiff_api::fencing::UNREACHABLE;
 use skiff_view::{Change, Key, Pod, Resource, View};
 use std::sync::Arc;
 
+pub(crate) use leases::Leases;
 pub(crate) use subnets::Subnets;
 
 pub(crate) struct Nodes;
@@ -77,6 +79,13 @@ pub fn resource() -> Resource {
 
 pub fn is_ready(node: &Node) -> bool {
     ready_status(node) == Some("True")
+}
+
+/// Since when a node is Ready.
+pub(crate) fn ready_since(node: &Node) -> Option<Timestamp> {
+    let conditions = node.status.as_ref()?.conditions.as_ref()?;
+    let ready = conditions.iter().find(|c| c.type_ == "Ready" && c.status == "True")?;
+    ready.last_transition_time.as_ref().map(|time| time.0)
 }
 
 fn ready_status(node: &Node) -> Option<&str> {

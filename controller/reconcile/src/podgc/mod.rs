@@ -13,7 +13,7 @@ use crate::{Controller, Reads, pods};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Node;
 use skiff_api::fencing::LAPSED_MS;
-use skiff_view::{Change, Key, Pod, View};
+use skiff_view::{Change, Key, Lease, Pod, View};
 
 pub(crate) use finished::FinishedPods;
 
@@ -94,7 +94,7 @@ fn orphaned(c: &Context<'_>, key: &Key, pod: &Pod, plan: &mut Plan) {
         plan.push(pods::disrupted(pod, c.now, NO_NODE, "PodGC: node no longer exists"));
     }
     // The machine may be well, and go on with it for as long as it has leave.
-    if c.view.runs_once(pod) {
+    if c.view.runs_once(pod) || pod.lease != Lease::None {
         let over = after(told.and_then(|why| why.since).unwrap_or(c.now), LEAVE);
         if c.now < over {
             return plan.again(over);

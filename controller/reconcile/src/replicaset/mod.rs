@@ -2,6 +2,7 @@
 
 mod older;
 mod rank;
+mod spares;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -14,8 +15,10 @@ use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
 use rank::related_per_node;
 use serde_json::Value;
 use skiff_api::bug;
+use skiff_api::fencing::is_marked;
 use skiff_api::selector::LabelSelector;
 use skiff_view::{Change, Key, Pod, Resource, View};
+use spares::Replica;
 use status::status;
 use std::sync::Arc;
 
@@ -32,12 +35,15 @@ impl Controller for ReplicaSets {
     }
 
     fn reads(&self) -> Reads {
-        Reads::Only(&[("apps", "replicasets"), ("", "pods")])
+        Reads::Only(&[("apps", "replicasets"), ("", "pods"), ("", "nodes")])
     }
 
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
         if change.resource.plural == SETS.plural {
             return vec![change.key.clone()];
+        }
+        if change.resource.plural == "nodes" {
+            return owners_on_lost_node(view, &change.key, &SETS);
         }
         SETS.concerned(view, change, |labels| {
             let sets = view.replica_sets.namespace(&change.key.namespace);
@@ -69,6 +75,18 @@ pub fn resource() -> Resource {
     SETS.resource()
 }
 
+/// The sets of one kind that have pods on a node, if that is lost.
+fn owners_on_lost_node(view: &View, node: &Key, workload: &Workload) -> Vec<Key> {
+    if !view.nodes.get(node).is_some_and(|node| is_marked(node)) {
+        return Vec::new();
+    }
+    let owner = |(key, pod): (&Key, &Arc<Pod>)| {
+        let owner = pod.identity.controller().filter(|owner| owner.kind == workload.kind)?;
+        Some(Key::new(&key.namespace, &owner.name))
+    };
+    view.pods_on(&node.name).filter_map(owner).collect()
+}
+
 /// Equal pods of which there shall be so many, whichever kind asks for them.
 struct Crew<'a> {
     parent: Parent<'a>,
@@ -86,14 +104,16 @@ impl Crew<'_> {
         let terminating = ours.iter().filter(|p| p.is_deleting() && !p.is_finished()).count();
         let ended: Vec<_> = ours.iter().filter(|p| p.is_finished() && !p.is_deleting()).cloned().collect();
         let counts = |p: &Pod| pods::is_active(p) || bug!("finished_pods_count") && !p.is_deleting();
-        let active: Vec<_> = ours.into_iter().filter(|p| counts(p)).collect();
+        let mut replicas = Replica::group(ours.into_iter().filter(|p| counts(p)).collect());
+        let active: Vec<_> = replicas.iter().map(|replica| replica.serving().clone()).collect();
         if !self.parent.is_deleting() {
             let wanted = spec.replicas.unwrap_or(1).max(0) as usize;
             if active.len() < wanted && !(bug!("last_pod_not_made") && active.len() + 1 == wanted) {
                 self.create(c, wanted - active.len(), (&ended, &active), &mut plan);
             } else {
-                self.remove(c.view, &active, active.len().saturating_sub(wanted), &mut plan);
+                self.remove(c.view, &mut replicas, active.len().saturating_sub(wanted), &mut plan);
             }
+            replicas.iter().for_each(|replica| self.plan_spares(c, replica, &mut plan));
         }
         status(c, self, &active, terminating, &mut plan);
         plan
@@ -112,14 +132,17 @@ impl Crew<'_> {
         }
     }
 
-    /// Removes the pods that would be missed least.
-    fn remove(&self, view: &View, active: &[Arc<Pod>], count: usize, plan: &mut Plan) {
+    /// Deletes the replicas that would be missed least, and takes them out of the list.
+    fn remove(&self, view: &View, replicas: &mut Vec<Replica>, count: usize, plan: &mut Plan) {
         if count == 0 {
             return;
         }
         let doubled = related_per_node(view, self.set);
-        let mut ranked: Vec<_> = active.iter().collect();
-        ranked.sort_by_key(|pod| rank(pod, &doubled));
-        ranked.into_iter().take(count.min(BURST)).for_each(|pod| self.parent.delete(pod, plan));
+        replicas.sort_by_cached_key(|replica| rank(replica.serving(), &doubled));
+        replicas
+            .drain(..count)
+            .take(BURST)
+            .flat_map(|replica| replica.0)
+            .for_each(|pod| self.parent.delete(&pod, plan));
     }
 }

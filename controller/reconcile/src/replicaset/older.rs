@@ -1,6 +1,6 @@
 //! ReplicationControllers: what ReplicaSets were called first. Older manifests have them, and they are decided by the same rules.
 
-use super::{Crew, ReplicaSet};
+use super::{Crew, ReplicaSet, owners_on_lost_node};
 use crate::action::{Action, Context, Plan, value};
 use crate::owned::{matches, selector};
 use crate::parent::{Parent, Workload};
@@ -20,12 +20,15 @@ impl Controller for ReplicationControllers {
     }
 
     fn reads(&self) -> Reads {
-        Reads::Only(&[("", "replicationcontrollers"), ("", "pods")])
+        Reads::Only(&[("", "replicationcontrollers"), ("", "pods"), ("", "nodes")])
     }
 
     fn keys(&self, view: &View, change: &Change) -> Vec<Key> {
         if change.resource.plural == OLDER.plural {
             return vec![change.key.clone()];
+        }
+        if change.resource.plural == "nodes" {
+            return owners_on_lost_node(view, &change.key, &OLDER);
         }
         OLDER.concerned(view, change, |labels| {
             let all = view.replication_controllers.namespace(&change.key.namespace);

@@ -1,0 +1,109 @@
+//! The fenced pod's side of its task: runs the lease's keeper, and reacts when the helper freezes, resumes or kills the containers.
+
+use std::time::Duration;
+
+use skiff_runtime::PodState as RuntimeState;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Actor, Event};
+use crate::context::now_ms;
+use crate::life::lease;
+use crate::life::observed::{Sandbox, Stage};
+use crate::spec::translate::identity;
+
+/// What the pod's task knows of its sandbox's lease.
+#[derive(Default)]
+pub(super) struct Fencing {
+    keeper: Option<AbortOnDropHandle<()>>,
+    /// The keeper has released the lease, and ended.
+    released: bool,
+    /// Whether the containers were last seen frozen, and the helper's count of freezes then.
+    seen: Option<(bool, u32)>,
+}
+
+impl Actor {
+    /// Starts the keeper where a lease is requested, or the helper may have one.
+    pub(super) fn keep_lease(&mut self) {
+        let Some(made) = self.made.clone().filter(|_| self.fencing.keeper.is_none()) else { return };
+        let state = made.state();
+        let may_have_one = match state.lease {
+            Some(lease) => lease.armed,
+            // An older agent leased the pods of StatefulSets, also those that it had started without.
+            None => {
+                let mut owners = self.pod().metadata.owner_references.iter().flatten();
+                state.synced && (made.spec().leased || owners.any(|owner| owner.kind == "StatefulSet"))
+            }
+        };
+        let is_requested = lease::request(self.pod()).is_some() && (state.lease.is_some() || !self.fencing.released);
+        if is_requested || may_have_one && !self.fencing.released {
+            let (keeper, sender) = (self.ctx.keeper(self.pod()), self.sender.clone());
+            let confirm = move |request| {
+                let sender = sender.clone();
+                async move { drop(sender.send(Event::Leased(request)).await) }
+            };
+            self.fencing.keeper = Some(AbortOnDropHandle::new(tokio::spawn(keeper.keep(made, confirm))));
+        }
+    }
+
+    /// Takes in the keeper's confirmation of a request, or None for a release.
+    pub(super) fn leased(&mut self, request: Option<String>) {
+        self.fencing.released = request.is_none();
+        if request.is_none() {
+            self.fencing.keeper = None;
+        }
+        self.observed.lease = request;
+    }
+
+    /// Follows the helper's state.
+    pub(super) async fn observe_lease(&mut self, state: &RuntimeState) {
+        self.keep_lease();
+        if state.fenced {
+            if matches!(self.observed.sandbox, Sandbox::Ready { .. }) {
+                self.observed.sandbox = Sandbox::Lost;
+                let message = match self.current.removed || self.pod().metadata.deletion_timestamp.is_some() {
+                    true => "Killed the pod: it was moved or deleted, and its fencing lease has expired",
+                    false => {
+                        "Killed the pod: its fencing lease expired. It restarts here with its data unless it was moved"
+                    }
+                };
+                self.report(true, "Fenced", message).await;
+            }
+            return;
+        }
+        let Some(lease) = state.lease else { return };
+        let (was_frozen, freezes) = self.fencing.seen.unwrap_or((false, lease.freezes - u32::from(lease.frozen)));
+        self.fencing.seen = Some((lease.frozen, lease.freezes));
+        if lease.freezes > freezes {
+            self.suspend_probes();
+            let message = "Froze the pod: its fencing lease expired. It resumes here unless it was moved";
+            self.report(true, "Frozen", message).await;
+        }
+        if !lease.frozen && (was_frozen || lease.freezes > freezes) {
+            self.resume_probes();
+            self.report(false, "Resumed", "Resumed the pod: it was not moved while it was frozen").await;
+        }
+    }
+
+    /// A frozen container serves nobody, and must not fail its liveness probe.
+    fn suspend_probes(&mut self) {
+        self.live.values_mut().for_each(|live| live.probes = None);
+        self.observed.containers.values_mut().for_each(|seen| seen.ready = false);
+    }
+
+    fn resume_probes(&mut self) {
+        for (name, seen) in self.observed.containers.clone() {
+            if let Stage::Running { started_ms, killing: false } = seen.stage {
+                self.start_probes(&name, Duration::from_millis(now_ms().saturating_sub(started_ms)));
+            }
+        }
+    }
+
+    async fn report(&self, warning: bool, reason: &str, message: &str) {
+        let id = identity(self.pod());
+        match warning {
+            true => tracing::warn!(namespace = id.namespace, pod = id.name, "{message}"),
+            false => tracing::info!(namespace = id.namespace, pod = id.name, "{message}"),
+        }
+        self.event(None, warning, reason, message.into()).await;
+    }
+}

@@ -1,0 +1,234 @@
+//! The failover policy: how each pod is replaced when its node is lost (`docs/failover.md`).
+//!
+//! A replica that may run twice gets a spare. Any other pod waits for its node unless it has opted in to fencing.
+
+use crate::pods;
+use k8s_openapi::api::core::v1::{Node, Taint};
+use skiff_api::fencing::{FAILOVER, Failover, UNREACHABLE};
+use skiff_api::requirement::NodeTerm;
+use skiff_api::taints::tolerates;
+use skiff_view::{Key, Labels, Pod, View};
+
+/// How a pod is replaced.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Policy {
+    /// Its controller starts a spare elsewhere and leaves it running.
+    Spare,
+    /// It runs under a lease and moves when that has expired.
+    Fence,
+    /// It stays until its toleration ends, as in Kubernetes.
+    Wait(Wait),
+}
+
+/// Why a pod is not replaced.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Wait {
+    /// A DaemonSet's pod or a static pod.
+    BelongsToNode,
+    NoController,
+    /// The name of a volume that only its node can reach.
+    LocalVolume(String),
+    /// It tolerates the node's loss, or is tied to the node by name.
+    Stays,
+    NoOtherNode,
+    NotOptedIn,
+}
+
+impl std::fmt::Display for Wait {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let opt_in = format_args!("the annotation {FAILOVER}: fence");
+        match self {
+            Wait::BelongsToNode => write!(f, "it belongs to its node"),
+            Wait::NoController => {
+                write!(f, "it has no controller. To move it in seconds, run it in a StatefulSet with {opt_in}")
+            }
+            Wait::LocalVolume(volume) => write!(f, "only its node has the volume {volume}"),
+            Wait::Stays => write!(f, "its nodeName or its tolerations keep it on its node"),
+            Wait::NoOtherNode => write!(f, "no other node can run it"),
+            Wait::NotOptedIn => {
+                write!(f, "it must not run twice. To move it in seconds, set {opt_in} on its pod template or namespace")
+            }
+        }
+    }
+}
+
+/// The policy of a pod. `cluster` is the default for stateful pods.
+pub fn policy(view: &View, cluster: Failover, pod: &Pod) -> Policy {
+    let kind = match pod.identity.controller().map(|owner| &*owner.kind) {
+        None => return Policy::Wait(Wait::NoController),
+        Some("DaemonSet" | "Node") => return Policy::Wait(Wait::BelongsToNode),
+        Some(kind) => kind,
+    };
+    let is_replica = matches!(kind, "ReplicaSet" | "ReplicationController");
+    let is_stateful = kind == "StatefulSet" || has_exclusive_claim(view, pod) || is_recreated(view, pod);
+    let chosen = match pod.failover.as_deref().and_then(|text| text.parse().ok()) {
+        Some(own) => own,
+        None if is_replica && !is_stateful && tolerates_for_ever(pod, "NoSchedule") => {
+            return Policy::Wait(Wait::Stays);
+        }
+        None if is_replica && !is_stateful => return Policy::Spare,
+        None => namespace_annotation(view, pod).and_then(|text| text.parse().ok()).unwrap_or(if is_stateful {
+            cluster
+        } else {
+            Failover::Wait
+        }),
+    };
+    if let Some(volume) = view.volume_that_holds(pod) {
+        return Policy::Wait(Wait::LocalVolume(volume.metadata.name.clone().unwrap_or_default()));
+    }
+    match chosen {
+        Failover::Wait => Policy::Wait(Wait::NotOptedIn),
+        Failover::Fence if tolerates_for_ever(pod, "NoExecute") => Policy::Wait(Wait::Stays),
+        Failover::Fence if !view.nodes.values().any(|node| could_move_to(pod, node)) => Policy::Wait(Wait::NoOtherNode),
+        Failover::Fence => Policy::Fence,
+    }
+}
+
+/// The value of `skiff.dev/failover` on the pod's namespace.
+pub(crate) fn namespace_annotation<'a>(view: &'a View, pod: &Pod) -> Option<&'a str> {
+    let namespace = view.namespaces.get(&Key::new("", &pod.identity.key.namespace))?;
+    namespace.metadata.annotations.as_ref()?.get(FAILOVER).map(String::as_str)
+}
+
+/// Whether the pod shares a claim with its replacement that only one of them may write. An ephemeral claim is each pod's own.
+fn has_exclusive_claim(view: &View, pod: &Pod) -> bool {
+    let mut shared = pod.claims.iter().filter(|name| pod.ephemeral.iter().all(|(own, _)| own != *name));
+    shared.any(|name| {
+        let claim = view.persistent_volume_claims.get(&Key::new(&pod.identity.key.namespace, &**name));
+        let modes = claim.and_then(|claim| claim.spec.as_ref()?.access_modes.as_deref()).unwrap_or_default();
+        !modes.iter().any(|mode| mode == "ReadWriteMany") && modes != ["ReadOnlyMany"]
+    })
+}
+
+/// Whether the pod belongs to a Deployment with the strategy `Recreate`.
+fn is_recreated(view: &View, pod: &Pod) -> bool {
+    let key = |name: &str| Key::new(&pod.identity.key.namespace, name);
+    let strategy = || {
+        let set = pod.identity.controller().filter(|owner| owner.kind == "ReplicaSet")?;
+        let owner = view.replica_sets.get(&key(&set.name))?.whole.identity.controller()?;
+        let deployment = view.deployments.get(&key(&owner.name)).filter(|_| owner.kind == "Deployment")?;
+        deployment.spec.as_ref()?.strategy.as_ref()?.type_.as_deref()
+    };
+    strategy() == Some("Recreate")
+}
+
+/// Whether the pod tolerates the taint of a lost node with this effect, without a time limit.
+fn tolerates_for_ever(pod: &Pod, effect: &str) -> bool {
+    let taint = Taint { key: UNREACHABLE.into(), effect: effect.into(), ..Taint::default() };
+    pods::toleration(pod, &taint).is_some_and(|toleration| toleration.toleration_seconds.is_none())
+}
+
+/// Whether a node other than the pod's own matches its selectors and tolerations. Capacity and the taints of a node's state are ignored: they change too often
+/// to start and stop leases by.
+fn could_move_to(pod: &Pod, node: &Node) -> bool {
+    let (name, none) = (node.metadata.name.as_deref().unwrap_or_default(), Labels::new());
+    let labels = node.metadata.labels.as_ref().unwrap_or(&none);
+    let affinity = pod.spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
+    let required = affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
+    let repels = |taint: &Taint| {
+        taint.effect != "PreferNoSchedule"
+            && !taint.key.starts_with("node.kubernetes.io/")
+            && !pod.spec.tolerations.iter().any(|toleration| tolerates(toleration, taint))
+    };
+    pod.node.as_deref() != Some(name)
+        && pod.spec.node_selector.iter().all(|(label, value)| labels.get(label) == Some(value))
+        && required
+            .is_none_or(|all| all.node_selector_terms.iter().any(|term| NodeTerm::of(term).matches(name, labels)))
+        && !node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(repels)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{World, merge, object, owned_by};
+    use serde_json::{Value, json};
+
+    /// The policy of a pod on the node `a`, beside the node `b`; `others` are added to the cluster or replace its objects.
+    fn of(kind: &str, rest: Value, others: &[Value], cluster: Failover) -> Policy {
+        let owners = if kind.is_empty() { json!([]) } else { owned_by("apps/v1", kind, "owner") };
+        let mut pod =
+            object("v1", "Pod", "p", json!({"metadata": {"ownerReferences": owners}, "spec": {"nodeName": "a"}}));
+        merge(&mut pod, rest);
+        let nodes = ["a", "b"].map(|name| object("v1", "Node", name, json!({})));
+        let world = World::of([&[pod], &nodes[..], others].concat());
+        policy(&world.view, cluster, world.view.pods.get(&Key::new("d", "p")).unwrap())
+    }
+
+    fn annotated(policy: &str) -> Value {
+        json!({"metadata": {"annotations": {FAILOVER: policy}}})
+    }
+
+    const NOT_OPTED_IN: Policy = Policy::Wait(Wait::NotOptedIn);
+
+    #[test]
+    fn only_replicas_that_may_run_twice_get_a_spare() {
+        let check = |kind, rest, others: &[Value], expect| assert_eq!(of(kind, rest, others, Failover::Wait), expect);
+        check("ReplicaSet", json!({}), &[], Policy::Spare);
+        check("ReplicationController", json!({}), &[], Policy::Spare);
+        check("StatefulSet", json!({}), &[], NOT_OPTED_IN);
+        check("Job", json!({}), &[], NOT_OPTED_IN);
+        check("DaemonSet", json!({}), &[], Policy::Wait(Wait::BelongsToNode));
+        check("", json!({}), &[], Policy::Wait(Wait::NoController));
+        check("ReplicaSet", annotated("wait"), &[], NOT_OPTED_IN);
+        check("ReplicaSet", json!({"spec": {"tolerations": [{"operator": "Exists"}]}}), &[], Policy::Wait(Wait::Stays));
+
+        let owner = json!({"metadata": {"ownerReferences": owned_by("apps/v1", "Deployment", "web")}});
+        let set = object("apps/v1", "ReplicaSet", "owner", owner);
+        for (strategy, expect) in [("Recreate", NOT_OPTED_IN), ("RollingUpdate", Policy::Spare)] {
+            let deployment = object("apps/v1", "Deployment", "web", json!({"spec": {"strategy": {"type": strategy}}}));
+            check("ReplicaSet", json!({}), &[set.clone(), deployment], expect);
+        }
+        let claims = json!({"spec": {"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]}});
+        for (modes, expect) in [
+            (json!(["ReadWriteOnce"]), NOT_OPTED_IN),
+            (json!(["ReadWriteOncePod"]), NOT_OPTED_IN),
+            (json!(["ReadWriteOnce", "ReadOnlyMany"]), NOT_OPTED_IN),
+            (json!(["ReadWriteMany"]), Policy::Spare),
+            (json!(["ReadOnlyMany"]), Policy::Spare),
+        ] {
+            let claim = object("v1", "PersistentVolumeClaim", "data", json!({"spec": {"accessModes": modes}}));
+            check("ReplicaSet", claims.clone(), &[claim], expect);
+        }
+        let ephemeral = json!([{"name": "v", "ephemeral": {"volumeClaimTemplate": {"spec": {}}}}]);
+        check("ReplicaSet", json!({"spec": {"volumes": ephemeral}}), &[], Policy::Spare);
+    }
+
+    #[test]
+    fn the_pod_overrides_its_namespace_and_that_the_cluster() {
+        let check = |kind, own: &str, namespace: &str, cluster, expect| {
+            let namespace = object("v1", "Namespace", "d", annotated(namespace));
+            assert_eq!(of(kind, annotated(own), &[namespace], cluster), expect, "{kind} {own}");
+        };
+        check("StatefulSet", "fence", "wait", Failover::Wait, Policy::Fence);
+        check("StatefulSet", "", "fence", Failover::Wait, Policy::Fence);
+        check("StatefulSet", "", "", Failover::Fence, Policy::Fence);
+        check("StatefulSet", "", "wait", Failover::Fence, NOT_OPTED_IN);
+        check("StatefulSet", "wait", "fence", Failover::Fence, NOT_OPTED_IN);
+        check("Job", "", "fence", Failover::Wait, Policy::Fence);
+        check("Job", "", "", Failover::Fence, NOT_OPTED_IN);
+        check("ReplicaSet", "", "fence", Failover::Fence, Policy::Spare);
+        check("ReplicaSet", "fence", "", Failover::Wait, Policy::Fence);
+    }
+
+    #[test]
+    fn a_pod_that_could_not_move_is_not_fenced() {
+        let check =
+            |rest, others: &[Value], expect| assert_eq!(of("StatefulSet", rest, others, Failover::Fence), expect);
+        let other = |rest| [object("v1", "Node", "b", rest)];
+        let tainted = |key: &str| other(json!({"spec": {"taints": [{"key": key, "effect": "NoSchedule"}]}}));
+        let selects = json!({"spec": {"nodeSelector": {"disk": "ssd"}}});
+        check(selects.clone(), &[], Policy::Wait(Wait::NoOtherNode));
+        check(selects, &other(json!({"metadata": {"labels": {"disk": "ssd"}}})), Policy::Fence);
+        check(json!({}), &tainted("dedicated"), Policy::Wait(Wait::NoOtherNode));
+        check(json!({}), &tainted(UNREACHABLE), Policy::Fence);
+        check(json!({"spec": {"tolerations": [{"operator": "Exists"}]}}), &[], Policy::Wait(Wait::Stays));
+
+        let only_a = json!({"required": {"nodeSelectorTerms": [
+            {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["a"]}]}]}});
+        let spec = json!({"claimRef": {"namespace": "d", "name": "data", "uid": "data"}, "nodeAffinity": only_a});
+        let volume = object("v1", "PersistentVolume", "pv", json!({"spec": spec}));
+        let claim = object("v1", "PersistentVolumeClaim", "data", json!({"spec": {"volumeName": "pv"}}));
+        let claims = json!({"spec": {"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]}});
+        check(claims, &[volume, claim], Policy::Wait(Wait::LocalVolume("pv".into())));
+    }
+}

@@ -1,0 +1,186 @@
+//! Spare replicas: a pod on a lost node gets a stand-in elsewhere and is itself left alone.
+//!
+//! A pod and its spares are one [`Replica`], which counts once towards the set's size. When the node returns, the spare is deleted. When the original is
+//! deleted instead, its spare is the replica from then on.
+
+use super::Crew;
+use crate::action::{Action, Context, Plan};
+use crate::clock::after;
+use crate::failover::{Policy, policy};
+use crate::{nodes, parent, pods};
+use jiff::{SignedDuration, Timestamp};
+use skiff_api::bug;
+use skiff_api::fencing::{SPARE_FOR, is_marked};
+use skiff_view::{Key, Pod};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// How often a set is planned for during a failover: the liveness of other nodes concerns it, and is no change of its own.
+const POLL: SignedDuration = SignedDuration::from_secs(1);
+/// How long a spare goes on serving for an original whose node is back and that is not ready.
+const READY_WITHIN: SignedDuration = SignedDuration::from_mins(5);
+
+/// The active pods that stand for one replica, oldest first. Never empty.
+pub(super) struct Replica(pub Vec<Arc<Pod>>);
+
+impl Replica {
+    pub fn group(active: Vec<Arc<Pod>>) -> Vec<Replica> {
+        let mut groups = BTreeMap::<String, Vec<Arc<Pod>>>::new();
+        for pod in active {
+            groups.entry(origin(&pod).to_owned()).or_default().push(pod);
+        }
+        let replica = |mut pods: Vec<Arc<Pod>>| {
+            pods.sort_by_key(|pod| (pod.spare_for.is_some(), pod.created));
+            Replica(pods)
+        };
+        groups.into_values().map(replica).collect()
+    }
+
+    /// The pod that represents the replica in the set's status: the one that has been ready for longest.
+    pub fn serving(&self) -> &Arc<Pod> {
+        self.0.iter().min_by_key(|pod| pods::ready_since(pod).unwrap_or(Timestamp::MAX)).unwrap_or(&self.0[0])
+    }
+}
+
+/// The uid of the first pod of a replica.
+fn origin(pod: &Pod) -> &str {
+    pod.spare_for.as_deref().unwrap_or(&pod.identity.uid)
+}
+
+/// Whether the pod's node is lost, or not yet known to be back.
+fn is_away(c: &Context<'_>, pod: &Pod) -> bool {
+    pod.node.as_deref().is_some_and(|name| {
+        c.liveness.lost_since(name).is_some()
+            || c.view.nodes.get(&Key::new("", name)).is_none_or(|node| is_marked(node))
+    })
+}
+
+/// When a pod needs a spare. The node must have its taint by then, or the spare could be scheduled to it.
+fn spare_due(c: &Context<'_>, pod: &Pod) -> Option<Timestamp> {
+    let name = pod.node.as_deref()?;
+    let is_tainted = c.view.nodes.get(&Key::new("", name)).is_some_and(|node| is_marked(node));
+    let since = c.liveness.lost_since(name).filter(|_| is_tainted && !c.liveness.is_partitioned())?;
+    Some(after(since, SignedDuration::from_millis(c.settings.eviction_grace_ms)))
+}
+
+/// Whether a pod on a live node makes the spares that were created after it needless.
+fn takes_over(c: &Context<'_>, pod: &Pod, spares: &[Arc<Pod>]) -> bool {
+    let node = pod.node.as_deref().and_then(|name| c.view.nodes.get(&Key::new("", name)));
+    pods::availability(c, pod, 0).is_ok()
+        || !spares.iter().any(|spare| spare.is_ready())
+        || node.and_then(|node| nodes::ready_since(node)).is_some_and(|back| after(back, READY_WITHIN) <= c.now)
+}
+
+impl Crew<'_> {
+    /// Creates or deletes the spares of one replica.
+    pub(super) fn plan_spares(&self, c: &Context<'_>, Replica(pods): &Replica, plan: &mut Plan) {
+        let Some(at) = pods.iter().position(|pod| !is_away(c, pod)) else { return self.add_spare(c, pods, plan) };
+        let (kept, spares) = (&pods[at], &pods[at + 1..]);
+        if !spares.is_empty() && takes_over(c, kept, spares) && !bug!("spares_stay") {
+            for spare in spares {
+                plan.push(parent::delete(spare));
+                let (spare, kept) = (&spare.identity.key.name, &kept.identity.key.name);
+                plan.push(self.parent.event("SpareRemoved", format!("Deleted spare pod {spare}: {kept} is back")));
+            }
+        } else if pods.len() > 1 {
+            plan.again(after(c.now, POLL));
+        } else if kept.spare_for.is_some() && kept.is_unschedulable {
+            // Its original is gone. An ordinary pod takes its place, which may preempt others.
+            self.parent.delete(kept, plan);
+        }
+    }
+
+    /// For a replica whose pods are all on lost nodes.
+    fn add_spare(&self, c: &Context<'_>, pods: &[Arc<Pod>], plan: &mut Plan) {
+        let Some(template) = self.set.spec.as_ref().and_then(|spec| spec.template.as_ref()) else { return };
+        let is_pinned =
+            template.spec.as_ref().is_some_and(|spec| spec.node_name.as_ref().is_some_and(|n| !n.is_empty()));
+        let Some(last) = pods.last().filter(|_| !is_pinned) else { return };
+        if policy(c.view, c.settings.stateful_failover, last) != Policy::Spare {
+            return;
+        }
+        match spare_due(c, last) {
+            Some(due) if due <= c.now => {
+                let mut object = self.parent.pod(template);
+                object["metadata"]["annotations"][SPARE_FOR] = origin(last).into();
+                let (name, node) = (&last.identity.key.name, last.node.as_deref().unwrap_or_default());
+                let message = format!("Created spare pod * for {name}: node {node} stopped sending heartbeats");
+                let announce = Some(self.parent.note("SpareCreated", message));
+                plan.push(Action::Create { resource: pods::resource(), object, announce });
+            }
+            Some(_) if bug!("grace_never_ends") => {}
+            due => plan.again(due.unwrap_or_else(|| after(c.now, POLL))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::ReplicaSets;
+    use super::*;
+    use crate::testing::{World, object, owned_by};
+    use serde_json::json;
+    use skiff_api::fencing::UNREACHABLE;
+
+    /// A pod: its name, its node (empty: unschedulable) and whether it is ready. `spare1` and `spare2` stand in for `first`.
+    type Row = (&'static str, &'static str, bool);
+
+    /// The lost nodes have been silent for 5 s.
+    fn world(replicas: i32, lost: &[&str], pods: &[Row]) -> World {
+        let labels = json!({"app": "web"});
+        let spec = json!({"replicas": replicas, "selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}}});
+        let nodes = ["a", "b", "c", "d"].map(|name| {
+            let taints = lost.contains(&name).then(|| json!([{"key": UNREACHABLE, "effect": "NoSchedule"}]));
+            object("v1", "Node", name, json!({"spec": {"taints": taints}}))
+        });
+        let pods = pods.iter().map(|(name, node, ready)| {
+            let annotations = if name.starts_with("spare") { json!({SPARE_FOR: "first"}) } else { json!({}) };
+            let status = |holds: bool| if holds { "True" } else { "False" };
+            let conditions =
+                json!([{"type": "Ready", "status": status(*ready)}, {"type": "PodScheduled", "status": status(!node.is_empty())}]);
+            let owners = owned_by("apps/v1", "ReplicaSet", "web");
+            let metadata = json!({"labels": labels, "annotations": annotations, "ownerReferences": owners});
+            let rest = json!({"metadata": metadata, "spec": {"nodeName": node}, "status": {"phase": "Running", "conditions": conditions}});
+            object("v1", "Pod", name, rest)
+        });
+        let set = object("apps/v1", "ReplicaSet", "web", json!({"spec": spec}));
+        World::of(nodes.into_iter().chain(pods).chain([set])).silent(lost)
+    }
+
+    fn writes(world: &World) -> String {
+        let describe = |action: Action| match action {
+            Action::Create { object, .. } => Some(format!("+{}", object["metadata"]["annotations"][SPARE_FOR])),
+            Action::Delete { key, .. } => Some(format!("-{}", key.name)),
+            _ => None,
+        };
+        world.plan(&ReplicaSets, "d/web").actions.into_iter().filter_map(describe).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn the_original_outlives_its_spare() {
+        let check = |what, replicas, lost: &[&str], pods: &[Row], expect: &str| {
+            assert_eq!(writes(&world(replicas, lost, pods)), expect, "{what}");
+        };
+        let (lost, back, spare) = (("first", "a", false), ("first", "a", true), ("spare1", "b", true));
+        check("the node is lost", 1, &["a"], &[lost], "+\"first\"");
+        check("most nodes are lost", 1, &["a", "b", "c"], &[lost], "");
+        check("the spare serves", 1, &["a"], &[lost, spare], "");
+        check("the spare's node is lost too", 1, &["a", "b"], &[lost, spare], "+\"first\"");
+        check("the node is back and the pod is not ready", 1, &[], &[lost, spare], "");
+        check("neither is ready", 1, &[], &[lost, ("spare1", "b", false)], "-spare1");
+        check("the pod is back", 1, &[], &[back, spare], "-spare1");
+        check("back after two spares", 1, &["b"], &[back, spare, ("spare2", "c", true)], "-spare1 -spare2");
+        check("the original was deleted", 1, &["a"], &[spare], "");
+        check("and its spare has no room", 1, &["a"], &[("spare1", "", false)], "-spare1");
+        check("scaled up", 2, &["a"], &[lost, spare], "+null");
+        check("scaled to zero", 0, &["a"], &[lost, spare], "-first -spare1");
+    }
+
+    #[test]
+    fn the_grace_is_counted_in_milliseconds() {
+        let mut world = world(1, &["a"], &[("first", "a", false)]);
+        world.settings.eviction_grace_ms = 5250;
+        assert_eq!(writes(&world), "");
+        assert_eq!(world.lines(&world.plan(&ReplicaSets, "d/web")).last().unwrap(), "again +0.25s");
+    }
+}

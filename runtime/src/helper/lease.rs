@@ -1,0 +1,116 @@
+//! A pod's fencing lease in its helper: the containers run until a deadline, and are then frozen or killed.
+
+use std::io;
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+
+use super::warden::Warden;
+use crate::cgroup::Cgroup;
+use crate::spec::LeaseState;
+use crate::sys;
+
+enum Phase {
+    /// The containers run without a lease.
+    Released,
+    Armed {
+        deadline_ms: u64,
+        freeze: bool,
+        warden: Warden,
+    },
+    Frozen,
+    /// For good.
+    Killed,
+}
+
+pub struct Lease {
+    /// The parent of the containers' cgroups.
+    pod: Cgroup,
+    /// Readable at the deadline, so that the helper reports the expiry.
+    timer: OwnedFd,
+    phase: Phase,
+    freezes: u32,
+}
+
+impl Lease {
+    pub fn new(pod: Cgroup) -> io::Result<Lease> {
+        // SAFETY: no pointers; on success the descriptor is new and ours.
+        let timer = unsafe {
+            let fd = libc::timerfd_create(libc::CLOCK_BOOTTIME, libc::TFD_CLOEXEC | libc::TFD_NONBLOCK);
+            OwnedFd::from_raw_fd(sys::check(fd as libc::c_long)? as RawFd)
+        };
+        Ok(Lease { pod, timer, phase: Phase::Released, freezes: 0 })
+    }
+
+    pub fn timer(&self) -> RawFd {
+        self.timer.as_raw_fd()
+    }
+
+    pub fn state(&self) -> LeaseState {
+        let (armed, frozen) = (!matches!(self.phase, Phase::Released), matches!(self.phase, Phase::Frozen));
+        LeaseState { armed, frozen, freezes: self.freezes }
+    }
+
+    pub fn has_killed(&self) -> bool {
+        matches!(self.phase, Phase::Killed)
+    }
+
+    /// Enforces the deadline if it has passed.
+    pub fn check(&mut self) {
+        let _ = nix::unistd::read(&self.timer, &mut [0u8; 8]);
+        if matches!(self.phase, Phase::Armed { deadline_ms, .. } if deadline_ms <= sys::boottime_ms()) {
+            self.expire();
+        }
+    }
+
+    fn expire(&mut self) {
+        // This ends the warden, so that it cannot freeze the containers after a later renewal.
+        let freeze = matches!(std::mem::replace(&mut self.phase, Phase::Frozen), Phase::Armed { freeze: true, .. });
+        match freeze && self.pod.freeze_children(true).is_ok() {
+            true => self.freezes += 1,
+            false => self.kill(),
+        }
+    }
+
+    fn kill(&mut self) {
+        self.phase = Phase::Killed;
+        self.pod.kill_children();
+    }
+
+    /// See [`Request::Lease`](crate::wire::Request::Lease).
+    pub fn renew(&mut self, mut new_ms: u64, new_freeze: bool) -> io::Result<()> {
+        if let Phase::Armed { deadline_ms, freeze, warden } = &mut self.phase {
+            new_ms = new_ms.max(*deadline_ms);
+            match warden.renew(new_ms, new_freeze) {
+                true => (*deadline_ms, *freeze) = (new_ms, new_freeze),
+                false => self.expire(),
+            }
+        }
+        match self.phase {
+            Phase::Armed { .. } => {}
+            Phase::Killed => return Ok(()),
+            Phase::Frozen if !new_freeze => {
+                self.kill();
+                return Ok(());
+            }
+            // The request was delayed for longer than its lease lasts.
+            Phase::Frozen if new_ms <= sys::boottime_ms() => return Ok(()),
+            Phase::Frozen | Phase::Released => {
+                // Thawed first: a warden that finds the deadline passed must have the last word.
+                self.release();
+                let warden = Warden::begin(&self.pod, new_ms, new_freeze).inspect_err(|_| self.kill())?;
+                self.phase = Phase::Armed { deadline_ms: new_ms, freeze: new_freeze, warden };
+            }
+        }
+        // A time of zero would disarm the timer.
+        let at = libc::itimerspec { it_interval: sys::timespec(0), it_value: sys::timespec(new_ms.max(1)) };
+        // SAFETY: the value outlives the call; the old one is not requested.
+        let result = unsafe { libc::timerfd_settime(self.timer(), libc::TFD_TIMER_ABSTIME, &at, std::ptr::null_mut()) };
+        sys::check(result as libc::c_long).map(drop)
+    }
+
+    /// Lets the containers run without a lease, unless they were killed.
+    pub fn release(&mut self) {
+        if !self.has_killed() && !matches!(std::mem::replace(&mut self.phase, Phase::Released), Phase::Released) {
+            let _ = self.pod.freeze_children(false);
+        }
+    }
+}
