@@ -13,14 +13,9 @@ use std::sync::Arc;
 const EXPECTED_PERCENT: usize = 90;
 
 #[test]
+#[ignore = "needs recordings of a reference API server in SKIFF_GOLDEN"]
 fn recorded_requests() {
-    let Some(folder) = std::env::var_os("SKIFF_GOLDEN") else {
-        let why = "SKIFF_GOLDEN does not name a folder of recordings";
-        let is_known = std::env::var_os("SKIFF_WITHOUT_RECORDINGS").is_some();
-        assert!(is_known || std::env::var("CI").as_deref() != Ok("true"), "{why}");
-        println!("ignored: {why}");
-        return;
-    };
+    let folder = std::env::var_os("SKIFF_GOLDEN").expect("SKIFF_GOLDEN names the folder of the recordings");
     let show = std::env::var_os("SKIFF_GOLDEN_SHOW").is_some();
     let only = std::env::var("SKIFF_GOLDEN_ONLY").unwrap_or_default();
     let mut scores: BTreeMap<String, (usize, usize)> = BTreeMap::new();

@@ -96,7 +96,9 @@ fn main() {
     let small = |name: &str, run: Scenario| {
         Trial::test(name, move || SMALL.with(run).map_err(failed)).with_ignored_flag(!(busybox && kubectl))
     };
-    let software = kubectl && first_hour::software::layer().is_some();
+    // Third-party software takes long to install and to run.
+    let long = std::env::var_os("SKIFF_LONG").is_some();
+    let software = long && kubectl && first_hour::software::layer().is_some();
     let first = |name: &str, run: Scenario| {
         Trial::test(name, move || WORK.with(run).map_err(failed)).with_ignored_flag(!software)
     };
@@ -120,7 +122,7 @@ fn main() {
         real("every_manifest_is_applied", manifests::all),
         work("an_image_is_built_pushed_and_served", build::built_pushed_and_served),
         real("images_are_pushed_run_and_pulled", registry::pushed_run_and_pulled)
-            .with_ignored_flag(!(busybox && registry::is_here())),
+            .with_ignored_flag(!(long && busybox && registry::is_here())),
         alone("images_come_from_a_private_registry", pulls::from_a_private_registry).with_ignored_flag(!busybox),
         real("containers_run_without_a_server", container::with_dockers_words),
         with("bad_files_are_told_by_file_and_field", bad_input::files),
@@ -143,12 +145,13 @@ fn main() {
         small("choices: daemon_sets", choices::daemon_sets),
         small("choices: jobs", choices::jobs),
         small("choices: places", choices::places),
-        small("releases_of_helm", helm::releases).with_ignored_flag(!(busybox && kubectl) || helm::all().is_empty()),
+        small("releases_of_helm", helm::releases)
+            .with_ignored_flag(!(long && busybox && kubectl) || helm::all().is_empty()),
         work("through_the_api_to_pods_services_and_nodes", through::pods_services_and_nodes),
         Trial::test("the_python_client", || SMALL.with(python_client::every_call).map_err(failed))
             .with_ignored_flag(!(busybox && python_client::is_here())),
         Trial::test("the_javascript_client", || SMALL.with(javascript_client::every_call).map_err(failed))
-            .with_ignored_flag(!(busybox && javascript_client::is_here())),
+            .with_ignored_flag(!(long && busybox && javascript_client::is_here())),
         Trial::test("the_workloads_of_real_files", || WORK.with(real_files::become_ready).map_err(failed))
             .with_ignored_flag(!(busybox && real_files::folder().is_some())),
         work("a_long_day_with_kubectl", long_day::day),
@@ -180,7 +183,7 @@ fn main() {
         work("storage: other_sources", storage::other_sources),
         first("first_hour: nginx_and_redis", first_hour::web::nginx_and_redis),
         first("first_hour: wordpress_and_mariadb", first_hour::blog::wordpress)
-            .with_ignored_flag(!(kubectl && first_hour::blog::is_here())),
+            .with_ignored_flag(!(software && first_hour::blog::is_here())),
         first("first_hour: postgresql", first_hour::database::postgres),
         hurt("a_restarted_agent_finds_its_pods", nodes::restarted_agent),
         hurt("a_lost_node_is_replaced_and_adopted", nodes::lost_and_adopted),

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-/// Where `.ci/containers` put the programs, if it did. A run that must be complete fails without them.
+/// Where `tests/tools/containers` put the programs, if it did. A run that must be complete fails without them.
 fn programs() -> Option<PathBuf> {
     std::env::var_os("SKIFF_CONTAINERS").map(PathBuf::from)
 }
@@ -18,7 +18,7 @@ fn programs() -> Option<PathBuf> {
 pub fn is_here() -> bool {
     let here = programs().is_some();
     if !here {
-        let missing = "the registry's scenario needs skopeo, buildah, crane and Docker: .ci/containers FOLDER gets them, and SKIFF_CONTAINERS names FOLDER/bin";
+        let missing = "the registry's scenario needs skopeo, buildah, crane and Docker: tests/tools/containers FOLDER gets them, and SKIFF_CONTAINERS names FOLDER/bin";
         assert!(std::env::var("CI").as_deref() != Ok("true"), "{missing}");
         eprintln!("ignored: {missing}");
     }

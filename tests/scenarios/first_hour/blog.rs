@@ -12,12 +12,12 @@ const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios/first
 const IMAGES: [&str; 2] = ["mariadb", "wordpress"];
 const POSTED: &str = "served by Skiff";
 
-/// Whether `.ci/tools` got what is needed. A run that must be complete fails without it.
+/// Whether `tests/tools/install` got what is needed. A run that must be complete fails without it.
 pub fn is_here() -> bool {
     let needed = ["SKIFF_DEBIAN", "SKIFF_CHROMIUM", "SKIFF_JAVASCRIPT"];
     let here = needed.iter().all(|name| std::env::var(name).is_ok_and(|value| !value.is_empty()));
     if !here {
-        let why = format!("WordPress's scenario needs {needed:?}, as .ci/tools sets them");
+        let why = format!("WordPress's scenario needs {needed:?}, as tests/tools/install sets them");
         assert!(std::env::var("CI").as_deref() != Ok("true"), "{why}");
         eprintln!("ignored: {why}");
     }

@@ -51,17 +51,17 @@ const ALL: &[Software] = &[
     },
 ];
 
-/// The layer that `.ci/first-hour-root` makes, if it is here. A run that must be complete fails without it.
+/// The layer that `tests/tools/first-hour-root` makes, if it is here. A run that must be complete fails without it.
 pub fn layer() -> Option<PathBuf> {
     let layer = std::env::var_os("SKIFF_FIRST_HOUR").map(|folder| Path::new(&folder).join("layer.tar.gz"));
     let layer = layer.filter(|layer| layer.exists());
     if layer.is_none() {
         assert!(
             std::env::var("CI").as_deref() != Ok("true"),
-            "the scenarios need real software; run .ci/first-hour-root FOLDER and set SKIFF_FIRST_HOUR=FOLDER"
+            "the scenarios need real software; run tests/tools/first-hour-root FOLDER and set SKIFF_FIRST_HOUR=FOLDER"
         );
         eprintln!(
-            "ignored: scenarios with real software need SKIFF_FIRST_HOUR, the folder that .ci/first-hour-root fills"
+            "ignored: scenarios with real software need SKIFF_FIRST_HOUR, the folder that tests/tools/first-hour-root fills"
         );
     }
     layer
