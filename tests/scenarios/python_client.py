@@ -4,6 +4,7 @@ Run by python_client.rs with a kubeconfig in KUBECONFIG; it ends with 0 and says
 """
 
 import json
+import socket
 import threading
 import time
 
@@ -135,7 +136,7 @@ def forwards():
     try:
         nobody.sendall(b"x")
         assert nobody.recv(1) == b""
-    except (OSError, ConnectionError):
+    except (ConnectionError, socket.error):
         pass
     until("the refusal is told", lambda: closed.error(9))
 
