@@ -140,12 +140,18 @@ fn doctor(local: &Local, ways: usize) -> anyhow::Result<()> {
     let a2 = status.nodes.iter().find(|node| node.name == "a2").context("the node a2")?;
     let a2 = std::fs::File::open(format!("/proc/{}/fd/{}", status.pid, a2.namespace_fd))?;
     // The return path is lost, in a way that the agent does not repair.
-    let cut = || std::process::Command::new("ip").args("-6 rule add to fd00:42::/56 blackhole".split(' ')).status();
-    ensure!(skiff_netlink::netns::inside_file(&a2, cut)??.success());
+    let blackhole = |verb: &str| {
+        let ip =
+            || std::process::Command::new("ip").args(["-6", "rule", verb, "to", "fd00:42::/56", "blackhole"]).status();
+        ensure!(skiff_netlink::netns::inside_file(&a2, ip)??.success());
+        Ok(())
+    };
+    blackhole("add")?;
     says(&|said, is_well| {
         !is_well
             && said.contains("a1 -> a2 (fd00:42:")
             && said.contains("the machine answers")
             && !said.contains("(10.42")
-    })
+    })?;
+    blackhole("delete")
 }
