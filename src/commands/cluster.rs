@@ -228,7 +228,8 @@ impl Cluster {
     /// Whether a server itself, asked in its own namespace, has the object at `path`. Its answer is linearizable, so it comes when the server has caught
     /// up with everything that was acknowledged before.
     pub fn has(&self, server: &str, path: &str) -> anyhow::Result<bool> {
-        let api = self.api.at(format!("{}:6443", self.host.address(server)?));
+        let address = Families::default().kept_in(&self.dir)?.addresses(self.host.address(server)?)[0];
+        let api = self.api.at(SocketAddr::new(address, plan::API_PORT).to_string());
         let path = path.to_owned();
         self.host.run_in(server, move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
