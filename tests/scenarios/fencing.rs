@@ -95,7 +95,7 @@ async fn helper_alone(api: &Api, folder: &Path) -> anyhow::Result<()> {
     let frozen = until("the pod of a stopped helper is frozen", || async { Ok(!writes().await?) }).await;
     kill(helper, Signal::SIGCONT)?;
     frozen?;
-    until("it resumes", || writes()).await?;
+    until("it resumes", &writes).await?;
     let pod = api.get(POD).await?;
     ensure!(pod["status"]["containerStatuses"][0]["restartCount"] == 0, "it was restarted");
     ensure!(helper_of(&uid) == Some(helper), "it has another sandbox");

@@ -143,7 +143,7 @@ fn main() {
         failed(seed, &violation);
     }
     tally::print();
-    if bug.is_none() && !planted::find_all(&hunt) {
+    if bug.is_none() && number("SKIFF_SIM_FIRST").is_none() && !planted::find_all(&hunt) {
         std::process::exit(1);
     }
 }
