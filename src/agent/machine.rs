@@ -238,9 +238,16 @@ pub fn lock(dir: &Path) -> anyhow::Result<nix::fcntl::Flock<File>> {
     let path = dir.join("lock");
     // Not truncated: the data plane process takes a truncation for the start of an agent of version 0.1.
     let file = File::options().create(true).append(true).open(&path);
-    let file = file.with_context(|| format!("opening {}", path.display()))?;
-    nix::fcntl::Flock::lock(file, nix::fcntl::FlockArg::LockExclusiveNonblock)
-        .map_err(|_| anyhow::anyhow!("another agent runs with the data directory {}", dir.display()))
+    let mut file = file.with_context(|| format!("opening {}", path.display()))?;
+    // An agent that was just killed holds the lock until the kernel has freed its memory.
+    for _ in 0..100 {
+        match nix::fcntl::Flock::lock(file, nix::fcntl::FlockArg::LockExclusiveNonblock) {
+            Ok(lock) => return Ok(lock),
+            Err((unlocked, _)) => file = unlocked,
+        }
+        std::thread::sleep(std::time::Duration::from_millis(30));
+    }
+    anyhow::bail!("another agent runs with the data directory {}", dir.display())
 }
 
 pub async fn wait_for_signal() {
