@@ -96,7 +96,7 @@ fn main() {
     let small = |name: &str, run: Scenario| {
         Trial::test(name, move || SMALL.with(run).map_err(failed)).with_ignored_flag(!(busybox && kubectl))
     };
-    // Third-party software takes long to install and to run.
+    // The long suite has third-party software and the sweeps that take minutes.
     let long = std::env::var_os("SKIFF_LONG").is_some();
     let software = long && kubectl && first_hour::software::layer().is_some();
     let first = |name: &str, run: Scenario| {
@@ -107,7 +107,7 @@ fn main() {
         alone("two_clusters_live_side_by_side_and_one_survives_the_machine", machine::side_by_side_and_restart),
         alone("certificates_are_renewed_while_everything_runs", certificates::renewal),
         alone("a_node_that_runs_short_ends_who_took_most", pressure::nodes).with_ignored_flag(!(busybox && kubectl)),
-        alone("a_node_with_pods_and_devices_of_its_own_survives", node::all).with_ignored_flag(!busybox),
+        alone("a_node_with_pods_and_devices_of_its_own_survives", node::all).with_ignored_flag(!(long && busybox)),
         alone("a_cluster_that_sealed_nothing_is_sealed_later", sealing::sealed_later),
         alone("families: dual_stack", families::dual).with_ignored_flag(!(busybox && kubectl)),
         alone("wires: encrypted_extended_cut_and_by_plugins", wires::all)
@@ -149,12 +149,12 @@ fn main() {
             .with_ignored_flag(!(long && busybox && kubectl) || helm::all().is_empty()),
         work("through_the_api_to_pods_services_and_nodes", through::pods_services_and_nodes),
         Trial::test("the_python_client", || SMALL.with(python_client::every_call).map_err(failed))
-            .with_ignored_flag(!(busybox && python_client::is_here())),
+            .with_ignored_flag(!(long && busybox && python_client::is_here())),
         Trial::test("the_javascript_client", || SMALL.with(javascript_client::every_call).map_err(failed))
             .with_ignored_flag(!(long && busybox && javascript_client::is_here())),
         Trial::test("the_workloads_of_real_files", || WORK.with(real_files::become_ready).map_err(failed))
             .with_ignored_flag(!(busybox && real_files::folder().is_some())),
-        work("a_long_day_with_kubectl", long_day::day),
+        work("a_long_day_with_kubectl", long_day::day).with_ignored_flag(!(long && busybox && kubectl)),
         work("workloads: stateful_set", workloads::stateful_set),
         work("workloads: daemon_set", workloads::daemon_set),
         work("workloads: job", workloads::job),
@@ -165,7 +165,7 @@ fn main() {
         real("pods: last_words_arrive", last_words::arrive),
         real("policies: who_reaches_whom", policies::matrix),
         real("policies: always_in_force", policies::always),
-        real("policies: a_thousand", policies::many),
+        real("policies: a_thousand", policies::many).with_ignored_flag(!(long && busybox)),
         work("outside: ingresses", outside::ingresses::all),
         work("outside: gateways_and_acme", outside::gateways::all)
             .with_ignored_flag(!(busybox && kubectl && outside::gateways::is_here())),

@@ -196,6 +196,8 @@ impl Pod {
         let socket = self.inside(|| Ok(std::net::UdpSocket::bind("0.0.0.0:0")?))?;
         socket.set_nonblocking(true)?;
         let socket = UdpSocket::from_std(socket)?;
+        // Opening the other probes' sockets blocks this thread, and with it the echo. That must not count as silence.
+        tokio::task::yield_now().await;
         let echo = async {
             socket.send_to(b"x", to).await?;
             socket.recv_from(&mut [0; 8]).await
