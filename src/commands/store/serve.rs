@@ -193,13 +193,14 @@ pub async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let (peer_bound, client_bound) = (peer_listener.local_addr()?, client_listener.local_addr()?);
     let client_url = args.client_url(client_bound, client_tls.is_some())?;
     let dir = args.data_dir.clone().unwrap_or_else(|| PathBuf::from(format!("{}.skiff-store", args.name)));
+    let member = args.member(peer_bound)?;
     crate::data_dir::open(&dir)?;
     let store = Store::start(Config {
         dir: Some(dir.clone()),
         client_addr: client_url.clone(),
         listener: Some(peer_listener),
         tls: peer_tls.as_ref().map(|(tls, ..)| tls.clone()),
-        ..args.member(peer_bound)?
+        ..member
     })
     .await?;
     if let Some((tls, files, read)) = peer_tls {
