@@ -11,6 +11,8 @@ spec:
     - name: load
       image: skiff.local/demo:latest
       args: ["load", "web.default.svc.cluster.local:80", "--rate", "100"]
+      resources:
+        requests: {cpu: 250m}
 ---
 apiVersion: v1
 kind: Pod
@@ -24,3 +26,5 @@ spec:
     - name: load
       image: skiff.local/demo:latest
       args: ["load", "web.default.svc.cluster.local:80", "--rate", "100"]
+      resources:
+        requests: {cpu: 250m}

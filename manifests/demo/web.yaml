@@ -31,7 +31,7 @@ spec:
             httpGet: {path: /, port: http}
             periodSeconds: 1
           resources:
-            requests: {cpu: 10m, memory: 16Mi}
+            requests: {cpu: 100m, memory: 16Mi}
 ---
 apiVersion: v1
 kind: Service
