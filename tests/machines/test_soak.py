@@ -74,7 +74,7 @@ def test_no_operation_stops_a_container(bench):
         {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "bare"}, "spec": web_pod("s1")},
         service("web", "10.43.0.101"),
     )
-    cluster.wait_for_pods(9)
+    cluster.wait_for_pods(10)
     processes = cluster.web_servers()
     client = next(pid for (machine, pod), pid in processes.items() if machine == "a1" and pod.startswith("daemon"))
 
@@ -86,7 +86,7 @@ def test_no_operation_stops_a_container(bench):
             operation(machine, seconds)
             cluster.wait_for_agent(machine)
             cluster.wait_for_nodes()
-            cluster.wait_for_pods(9)
+            cluster.wait_for_pods(10)
             traffic.wait_for_successes()
         assert cluster.web_servers() == processes, what
         assert operation in DISRUPTIVE or not traffic.failures, f"{what}: {traffic.failures}"
