@@ -96,8 +96,8 @@ def test_no_write_fails_while_the_server_is_down(bench):
         return cluster.kubectl("logs", "writer").stdout.splitlines()
 
     def failsafe_members():
-        annotations = cluster.get("/api/v1/namespaces/default/configmaps/pg-failsafe")["metadata"]["annotations"]
-        return [name for name in annotations if name.startswith("pg-")]
+        annotations = cluster.get("/api/v1/namespaces/default/configmaps/pg-leader")["metadata"]["annotations"]
+        return json.loads(annotations.get("failsafe", "{}"))
 
     def containers():
         return {name: pod["status"]["containerStatuses"][0]["containerID"] for name, pod in cluster.pods().items()}

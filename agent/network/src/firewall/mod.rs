@@ -74,7 +74,7 @@ impl Network {
 }
 
 /// Keeps a server's TCP `ports` open to the addresses that `members` returns, until it returns None. A server cannot leave this to its agent, which
-/// starts only once there is a quorum.
+/// may be absent or not have joined yet.
 pub fn start_for_server(
     ports: [u16; 2],
     members: impl Fn() -> Option<BTreeSet<IpAddr>> + Send + 'static,
