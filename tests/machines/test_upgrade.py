@@ -41,7 +41,8 @@ def objects(cluster):
     found = {}
     for item in json.loads(cluster.kubectl("get", ",".join(kinds), "--all-namespaces", "-o", "json").stdout)["items"]:
         metadata = item.pop("metadata")
-        if not metadata["name"].startswith("bootstrap-token-"):
+        # Metrics have no uid: they are computed, not stored.
+        if "uid" in metadata and not metadata["name"].startswith("bootstrap-token-"):
             item.pop("status", None)
             key = item["kind"], metadata.get("namespace", ""), metadata["name"]
             found[key] = {"uid": metadata["uid"], "labels": metadata.get("labels"), **item}
