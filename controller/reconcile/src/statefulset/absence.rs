@@ -27,6 +27,13 @@ pub struct Absence {
     is_stuck: bool,
 }
 
+/// Whether a pod that is not ready is unlikely to recover: it has never been ready, or not for [`STUCK`].
+pub fn is_broken(c: &Context<'_>, pod: &Pod, plan: &mut Plan) -> bool {
+    let since = pod.ready.as_ref().and_then(|ready| ready.since).filter(|_| pod.has_served);
+    let deadline = since.map(|since| after(since, STUCK)).filter(|at| *at > c.now);
+    deadline.inspect(|at| plan.again(*at)).is_none()
+}
+
 impl Crew<'_> {
     pub fn absence(&self, c: &Context<'_>, plan: &mut Plan) -> Absence {
         let rolling = self.spec.update_strategy.as_ref().and_then(|s| s.rolling_update.as_ref());

@@ -77,13 +77,17 @@ fn owners(crew: &Crew<'_>, leaving: Option<&Pod>) -> Vec<Owner> {
     }
 }
 
-/// Sets the owners of a pod's claims. Others than sets and pods are the user's business. True: they are as they should be.
+/// Sets the owners of a pod's claims. Other owners stay, and a claim that has another controller is not adopted. True: they are as they should be.
 pub fn settle(view: &View, crew: &Crew<'_>, number: i32, leaving: Option<&Pod>, plan: &mut Plan) -> bool {
     let mut settled = true;
     for (template, _) in templates(crew) {
         let Some(claim) = known(view, crew, template, number).filter(|claim| !claim.deleting) else { continue };
-        let is_ours = |owner: &&Owner| owner.kind == "Pod" || owner.kind == STATEFUL.kind;
-        let wanted = owners(crew, leaving);
+        let (set, pod) = (crew.parent.name(), format!("{}-{number}", crew.parent.name()));
+        let is_ours = |owner: &&Owner| {
+            owner.kind == "Pod" && *owner.name == *pod || owner.kind == STATEFUL.kind && *owner.name == *set
+        };
+        let has_other_controller = claim.owners.iter().any(|owner| owner.controller && !is_ours(&owner));
+        let wanted = if has_other_controller { Vec::new() } else { owners(crew, leaving) };
         if !claim.owners.iter().filter(is_ours).eq(wanted.iter()) {
             let others = claim.owners.iter().filter(|owner| !is_ours(owner)).cloned();
             let all: Vec<_> = others.chain(wanted).collect();

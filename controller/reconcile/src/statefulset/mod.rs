@@ -1,8 +1,8 @@
 //! StatefulSets: pods with a name, a number and claims of their own, made and replaced in order. A pod is never made before its predecessor under the same
 //! name is gone, so no two of one name ever run.
 //!
-//! Source of the rules: Kubernetes documentation, "StatefulSets". Two things go further: a pod that does not get ready and whose template is no longer wanted is
-//! replaced, so a broken rollout ends when its template is mended; and a set whose pods are broken can be made smaller.
+//! Source of the rules: Kubernetes documentation, "StatefulSets". Two things go further. An outdated pod that has never been ready, or not for a
+//! minute, is replaced, so a broken rollout ends when its template is fixed. And a pod that has never been ready does not hold up a scale-down.
 
 mod absence;
 mod claims;

@@ -1,6 +1,6 @@
 //! The next step of a StatefulSet: pods are made from the lowest number up, taken away from the highest down, and replaced from the highest down.
 
-use super::{Crew, REVISION, claims};
+use super::{Crew, REVISION, absence, claims};
 use crate::action::{Context, Plan};
 use crate::parent::{BURST, delete};
 use crate::{backoff, pods};
@@ -84,6 +84,7 @@ impl Crew<'_> {
             && !pod.is_deleting()
             && !pod.is_ready()
             && self.is_outdated(number, pod)
+            && absence::is_broken(c, pod, plan)
             && self.absence(c, plan).takes(pod, serves)
         {
             self.remove(pod, plan);
@@ -121,6 +122,16 @@ impl Crew<'_> {
         let mut is_done = true;
         for (number, pod) in self.pods.iter().rev().filter(|(number, _)| !self.wanted.contains(number)) {
             is_done = false;
+            // A member that is unavailable may hold the only copy of some data, so it waits for the unavailable members below it.
+            let mut lower = self.pods.range(..*number);
+            if self.is_in_order()
+                && pod.has_served
+                && !pod.is_finished()
+                && !self.serves(c, pod, plan)
+                && lower.any(|(_, other)| !self.serves(c, other, plan))
+            {
+                return false;
+            }
             // Its claims must know that they go with it before it is gone.
             if !pod.is_deleting() && claims::settle(c.view, self, *number, Some(pod), plan) {
                 self.remove(pod, plan);

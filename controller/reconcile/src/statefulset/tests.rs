@@ -47,6 +47,11 @@ fn ready() -> Value {
     json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": "1970-01-01T00:16:30Z"}]}})
 }
 
+fn unready(since: &str) -> Value {
+    let ready = json!([{"type": "Ready", "status": "False", "lastTransitionTime": since}]);
+    json!({"status": {"phase": "Running", "startTime": "1970-01-01T00:10:00Z", "conditions": ready}})
+}
+
 fn deleting() -> Value {
     json!({"metadata": {"deletionTimestamp": "1970-01-01T00:16:39Z"}})
 }
@@ -99,6 +104,9 @@ fn pods_go_from_the_highest_number_down() {
     let mut going = all();
     merge(&mut going[2], deleting());
     is("one at a time", with(1, going), &[]);
+    let unready = |count: i32| (0..count).map(|n| pod(n, &one, unready("1970-01-01T00:16:39Z"))).collect::<Vec<_>>();
+    is("not while a lower one is unavailable too", with(0, unready(3)), &[]);
+    is("the only unavailable one goes", with(0, unready(1)), &["delete pods d/s-0"]);
     is("broken ones too", with(0, (0..2).map(|n| pod(n, &one, json!({}))).collect()), &["delete pods d/s-1"]);
 }
 
@@ -132,10 +140,6 @@ fn a_new_template_comes_from_the_highest_number_down() {
 #[test]
 fn a_new_template_takes_no_more_members_away_than_may_be() {
     let (old, new) = (revision("1", 1), revision("2", 2));
-    let unready = |since: &str| {
-        let ready = json!([{"type": "Ready", "status": "False", "lastTransitionTime": since}]);
-        json!({"status": {"phase": "Running", "startTime": "1970-01-01T00:10:00Z", "conditions": ready}})
-    };
     // It served, and does not at this moment; and one that never did.
     let (away, broken) = (unready("1970-01-01T00:16:39Z"), unready("1970-01-01T00:10:01Z"));
     let is = |what: &str, spec: Value, pods: [(&Value, &Value); 3], expect: &[&str]| {
@@ -147,7 +151,11 @@ fn a_new_template_takes_no_more_members_away_than_may_be() {
     let (in_order, parallel) = (json!({}), || json!({"podManagementPolicy": "Parallel"}));
     let (serves, starts) = (ready(), json!({}));
     let rejoins = |first| [(&old, first), (&old, &serves), (&new, &starts)];
-    is("one misses another that rejoins", in_order.clone(), rejoins(&away), &[]);
+    is("one misses another that rejoins", in_order.clone(), rejoins(&away), &["again +59s"]);
+    let middle = |rest| [(&old, &serves), (&old, rest), (&old, &serves)];
+    is("a short fault is waited for", in_order.clone(), middle(&away), &["again +59s"]);
+    let long_away = unready("1970-01-01T00:15:40Z");
+    is("a long one is not", in_order.clone(), middle(&long_away), &["delete pods d/s-1"]);
     is("the same in any order", parallel(), rejoins(&away), &[]);
     is("one is broken from its beginning", in_order, rejoins(&broken), &["delete pods d/s-0"]);
     let all = |rest| [(&old, rest), (&old, rest), (&old, rest)];
@@ -225,6 +233,11 @@ fn each_number_has_claims_that_stay_unless_it_is_said() {
     let owner = json!([{"apiVersion": "v1", "blockOwnerDeletion": true, "controller": true, "kind": "Pod", "name": "s-0", "uid": "s-0"}]);
     let goes = format!("update persistentvolumeclaims d/data-s-0 metadata.ownerReferences={owner}");
     is("it goes with the pod, and knows so before", leaving(json!({"whenScaled": "Delete"})), &[&goes]);
+    for (version, kind) in [("v1", "ConfigMap"), ("apps/v1", "StatefulSet")] {
+        let mut objects = leaving(json!({"whenScaled": "Delete"}));
+        objects[2] = claim(json!({"metadata": {"ownerReferences": owned_by(version, kind, "other")}}));
+        is("another controller keeps it, and the pod goes", objects, &["delete pods d/s-0"]);
+    }
 }
 
 #[test]
