@@ -191,7 +191,9 @@ pub fn charge(quota: &Value, kind: &Kind, new: &Value, old: Option<&Value>) -> R
     if !unknown.is_empty() {
         return Err(format!("status unknown for quota: {name}, resources: {}", unknown.join(",")));
     }
-    for (resource, before) in old.map(|old| usage(kind, old)).unwrap_or_default() {
+    // An object that enters the quota's scope counts in full.
+    let counted = old.filter(|old| in_scope(quota, kind, old));
+    for (resource, before) in counted.map(|old| usage(kind, old)).unwrap_or_default() {
         if let Some(now) = delta.remove(&resource) {
             delta.insert(resource, now - before);
         }
@@ -260,6 +262,16 @@ mod tests {
         let kind = kinds::by_resource("", "v1", resource).expect(resource);
         let after = charge(quota, &kind, &object, None).map(|q| q.map(|q| q["status"]["used"].clone()));
         assert_eq!(after, expect.map_err(String::from));
+    }
+
+    #[test]
+    fn an_update_into_a_scope_is_charged_in_full() {
+        let mut full = quota(json!({"pods": "1"}), json!({"pods": "1"}));
+        full["spec"]["scopes"] = json!(["Terminating"]);
+        let pods = kinds::by_resource("", "v1", "pods").expect("pods");
+        let (old, new) = (json!({"spec": {}}), json!({"spec": {"activeDeadlineSeconds": 5}}));
+        assert!(charge(&full, &pods, &new, Some(&old)).is_err_and(|why| why.starts_with("exceeded quota")));
+        assert_eq!(charge(&full, &pods, &new, Some(&new)), Ok(None));
     }
 
     #[test]

@@ -130,9 +130,14 @@ impl Case<'_> {
         // A driver's volume is larger before its file system is: who has made that grow says so.
         let is_driven = spec.csi.is_some() && Local::of(volume).is_none();
         let shown = self.claim.status.as_ref().and_then(|status| status.capacity.clone()).filter(|_| is_driven);
-        self.set_status(
-            json!({"phase": "Bound", "accessModes": spec.access_modes, "capacity": shown.or(spec.capacity)}),
-        );
+        let mut status =
+            json!({"phase": "Bound", "accessModes": spec.access_modes, "capacity": shown.or(spec.capacity)});
+        // Only at binding: later changes of the class are the resizer's to report.
+        let is_bound = self.claim.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Bound"));
+        if let Some(class) = spec.volume_attributes_class_name.filter(|_| !is_bound) {
+            status["currentVolumeAttributesClassName"] = class.into();
+        }
+        self.set_status(status);
     }
 
     fn lose(&mut self, reason: &'static str, why: &str) {

@@ -236,3 +236,15 @@ fn who_is_concerned() {
     let gone = world.remove(&claim("other", json!({})));
     assert_eq!(world.concerned(&Volumes, &gone), "d/other v");
 }
+
+#[test]
+fn binding_records_the_volumes_attributes_class() {
+    let mut bound = of("c", json!("c"));
+    merge(&mut bound, json!({"spec": {"volumeAttributesClassName": "gold"}}));
+    let completed = json!({"annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
+    let world =
+        World::of([claim("c", json!({"metadata": completed, "spec": {"volumeName": "v"}})), volume("v", bound)]);
+    let plan = world.plan(&Volumes, "d/c");
+    let Some(crate::action::Action::Update { object, .. }) = plan.actions.first() else { panic!("{plan:?}") };
+    assert_eq!(object["status"]["currentVolumeAttributesClassName"], "gold");
+}
