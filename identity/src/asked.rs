@@ -4,11 +4,15 @@ use crate::Error;
 use crate::ca::{Ca, SERVER_NAME, validity};
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{
-    CertificateParams, CertificateSigningRequestParams, ExtendedKeyUsagePurpose, KeyUsagePurpose, SanType,
+    CertificateParams, ExtendedKeyUsagePurpose, KeyUsagePurpose, PublicKeyData, SanType, SignatureAlgorithm,
     SigningKey as _,
 };
+use std::net::IpAddr;
 use x509_parser::certification_request::X509CertificationRequest;
-use x509_parser::prelude::FromDer as _;
+use x509_parser::prelude::{FromDer as _, GeneralName, ParsedExtension};
+
+/// How long before its issue a certificate is valid, for clocks that are behind. As upstream.
+const BACKDATE: SignedDuration = SignedDuration::from_mins(5);
 
 /// Who asks for a certificate by a signing request, as they call themselves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,28 +26,73 @@ pub struct Asker {
 impl Asker {
     /// Reads a signing request (PEM), whose signature must be its key's.
     pub fn of(request: &str) -> Result<Asker, Error> {
-        Ok(Asker::with_subject(request)?.0)
+        Ok(Request::parse(request)?.asker)
     }
+}
 
-    /// The same, and the subject as it stands in the request, DER.
-    fn with_subject(request: &str) -> Result<(Asker, Vec<u8>), Error> {
-        let is_addressed = !CertificateSigningRequestParams::from_pem(request)?.params.subject_alt_names.is_empty();
+/// The parts of a signing request that reach the certificate. Its other extensions are ignored, as upstream.
+///
+/// rcgen's own parser rejects those extensions, and takes the type of the key from the signature, which is wrong for a P-384 key with SHA-256.
+struct Request {
+    asker: Asker,
+    /// DER.
+    subject: Vec<u8>,
+    /// The DER of its SubjectPublicKeyInfo.
+    key: Vec<u8>,
+    names: Vec<SanType>,
+}
+
+impl Request {
+    fn parse(request: &str) -> Result<Request, Error> {
         let bad = || Error::Pem("a certificate request".into());
         let (_, pem) = x509_parser::pem::parse_x509_pem(request.as_bytes()).map_err(|_| bad())?;
         let (_, read) = X509CertificationRequest::from_der(&pem.contents).map_err(|_| bad())?;
-        let subject = &read.certification_request_info.subject;
+        read.verify_signature().map_err(|_| rcgen::Error::InvalidCertificationRequestSignature)?;
+        let info = &read.certification_request_info;
         // What is judged here must be all that others read in it.
         let text = |part: &x509_parser::x509::AttributeTypeAndValue<'_>| part.as_str().map(str::to_owned).ok();
-        let is_readable = subject.iter_attributes().all(|part| text(part).is_some());
-        if !is_readable || subject.iter_common_name().count() > 1 {
+        let is_readable = info.subject.iter_attributes().all(|part| text(part).is_some());
+        if !is_readable || info.subject.iter_common_name().count() > 1 {
             return Err(Error::BadSubject);
         }
+        let mut names = Vec::new();
+        for extension in read.requested_extensions().into_iter().flatten() {
+            if let ParsedExtension::SubjectAlternativeName(all) = extension {
+                for name in &all.general_names {
+                    names.extend(alternative_name(name)?);
+                }
+            }
+        }
         let asker = Asker {
-            name: subject.iter_common_name().next().and_then(text).unwrap_or_default(),
-            organizations: subject.iter_organization().filter_map(text).collect(),
-            is_addressed,
+            name: info.subject.iter_common_name().next().and_then(text).unwrap_or_default(),
+            organizations: info.subject.iter_organization().filter_map(text).collect(),
+            is_addressed: !names.is_empty(),
         };
-        Ok((asker, subject.as_raw().to_vec()))
+        Ok(Request { asker, subject: info.subject.as_raw().to_vec(), key: info.subject_pki.raw.to_vec(), names })
+    }
+}
+
+fn alternative_name(name: &GeneralName<'_>) -> Result<Option<SanType>, rcgen::Error> {
+    Ok(Some(match *name {
+        GeneralName::DNSName(name) => SanType::DnsName(name.try_into()?),
+        GeneralName::RFC822Name(name) => SanType::Rfc822Name(name.try_into()?),
+        GeneralName::URI(name) => SanType::URI(name.try_into()?),
+        GeneralName::IPAddress(octets) => {
+            let address =
+                <[u8; 4]>::try_from(octets).map(IpAddr::from).or(<[u8; 16]>::try_from(octets).map(IpAddr::from));
+            SanType::IpAddress(address.map_err(|_| rcgen::Error::InvalidIpAddressOctetLength(octets.len()))?)
+        }
+        _ => return Ok(None),
+    }))
+}
+
+/// rcgen derives the serial number from this. The key that it writes is replaced in [`Ca::renamed`].
+impl PublicKeyData for Request {
+    fn der_bytes(&self) -> &[u8] {
+        &self.key
+    }
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &rcgen::PKCS_ECDSA_P256_SHA256
     }
 }
 
@@ -54,9 +103,9 @@ impl Ca {
     /// # Errors
     /// The request cannot be read, names the cluster's servers, or is for another usage.
     pub fn sign_as_asked(&self, request: &str, usages: &[String], life: SignedDuration) -> Result<String, Error> {
-        let asked = CertificateSigningRequestParams::from_pem(request)?;
+        let asked = Request::parse(request)?;
         let mut params = CertificateParams::default();
-        params.subject_alt_names = asked.params.subject_alt_names;
+        params.subject_alt_names.clone_from(&asked.names);
         for name in &params.subject_alt_names {
             if let SanType::DnsName(name) = name
                 && is_of_servers(name.as_str())
@@ -64,7 +113,8 @@ impl Ca {
                 return Err(Error::KeptName(name.as_str().to_owned()));
             }
         }
-        (params.not_before, params.not_after) = validity(Timestamp::now(), life)?;
+        params.not_after = validity(Timestamp::now(), life)?.1;
+        params.not_before = params.not_after - life.unsigned_abs() - BACKDATE.unsigned_abs();
         for usage in usages {
             match usage.as_str() {
                 "digital signature" => params.key_usages.push(KeyUsagePurpose::DigitalSignature),
@@ -74,14 +124,14 @@ impl Ca {
                 other => return Err(Error::BadUsage(other.to_owned())),
             }
         }
-        let certificate = params.signed_by(&asked.public_key, &self.issuer)?;
-        let certificate = self.renamed(certificate.der(), &Asker::with_subject(request)?.1)?;
+        let certificate = params.signed_by(&asked, &self.issuer)?;
+        let certificate = self.renamed(certificate.der(), &asked)?;
         let lines = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
         Ok(pem::encode_config(&pem::Pem::new("CERTIFICATE", certificate), lines))
     }
 
-    /// A certificate with another subject, signed anew; all DER. rcgen writes one attribute of each type, and a user may be in several organizations.
-    fn renamed(&self, certificate: &[u8], subject: &[u8]) -> Result<Vec<u8>, Error> {
+    /// A certificate with the subject and key of the request, signed again; DER. rcgen writes one attribute of each type, and a user may be in several organizations.
+    fn renamed(&self, certificate: &[u8], request: &Request) -> Result<Vec<u8>, Error> {
         let bad = || Error::Pem("a certificate".into());
         let parts = |der: &[u8]| {
             yasna::parse_der(der, |reader| reader.collect_sequence_of(|part| part.read_der())).map_err(|_| bad())
@@ -92,9 +142,9 @@ impl Ca {
             yasna::construct_der(|writer| writer.write_sequence(write))
         };
         let [body, algorithm, _] = &parts(certificate)?[..] else { return Err(bad()) };
-        // RFC 5280, section 4.1: version, serial number, signature, issuer, validity, subject.
+        // RFC 5280, section 4.1: version, serial number, signature, issuer, validity, subject, key.
         let mut body = parts(body)?;
-        *body.get_mut(5).ok_or_else(bad)? = subject.to_vec();
+        body.get_mut(5..7).ok_or_else(bad)?.clone_from_slice(&[request.subject.clone(), request.key.clone()]);
         let body = join(&body);
         let signature = self.issuer.key().sign(&body)?;
         let signature = yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature.len() * 8));
@@ -120,7 +170,7 @@ mod tests {
     #[test]
     fn a_user_is_in_all_groups_that_were_asked_for() {
         let ca = Ca::generate().unwrap();
-        let (asker, subject) = Asker::with_subject(IN_TWO_GROUPS).unwrap();
+        let Request { asker, subject, .. } = Request::parse(IN_TWO_GROUPS).unwrap();
         assert_eq!(
             (asker.name.as_str(), &asker.organizations[..]),
             ("ann", &["devs".to_owned(), "ops".to_owned()][..])
@@ -130,6 +180,8 @@ mod tests {
         let (_, pem) = x509_parser::pem::parse_x509_pem(signed.as_bytes()).unwrap();
         let certificate = pem.parse_x509().unwrap();
         assert_eq!(certificate.subject().as_raw(), subject);
+        let validity = certificate.validity();
+        assert_eq!(validity.not_after.timestamp() - validity.not_before.timestamp(), 3600 + 300);
         assert_eq!(crate::certificate_key_hash(&pem.contents), crate::request_key_hash(IN_TWO_GROUPS).ok());
         let (_, authority) = x509_parser::pem::parse_x509_pem(ca.certificate().as_bytes()).unwrap();
         let authority = authority.parse_x509().unwrap();

@@ -7,6 +7,7 @@ mod ca;
 mod crypto;
 pub mod handover;
 mod hidden;
+pub mod openssl_style;
 mod own;
 pub mod sealing;
 mod tls;

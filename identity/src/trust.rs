@@ -5,6 +5,7 @@
 
 use crate::Error;
 use crate::crypto::{certificates, provider, roots};
+use crate::openssl_style::{self, Side};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -26,6 +27,7 @@ struct Trusted {
     pem: String,
     /// The authorities' names, as certificates of theirs carry them (DER).
     names: Vec<Vec<u8>>,
+    certificates: Vec<CertificateDer<'static>>,
     clients: Arc<dyn ClientCertVerifier>,
     servers: Arc<WebPkiServerVerifier>,
 }
@@ -43,6 +45,7 @@ impl Trusted {
         Ok(Trusted {
             pem: pem.to_owned(),
             names,
+            certificates: certificates(pem)?,
             clients: clients.build().map_err(|e| verifier(&e))?,
             servers: servers.build().map_err(|e| verifier(&e))?,
         })
@@ -126,8 +129,11 @@ impl ClientCertVerifier for Trust {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let verified = self.now().clients.verify_client_cert(leaf, intermediates, now);
-        match (verified, self.proxies()) {
+        let trusted = self.now();
+        match (trusted.clients.verify_client_cert(leaf, intermediates, now), self.proxies()) {
+            (Err(_), _) if openssl_style::is_trusted(leaf, Side::Client, &trusted.certificates, now) => {
+                Ok(ClientCertVerified::assertion())
+            }
             (Err(_), Some(proxies)) => proxies.clients.verify_client_cert(leaf, intermediates, now),
             (verified, _) => verified,
         }
@@ -138,7 +144,7 @@ impl ClientCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.now().clients.verify_tls12_signature(message, certificate, signature)
+        openssl_style::verify_handshake(message, certificate, signature, false)
     }
     fn verify_tls13_signature(
         &self,
@@ -146,7 +152,7 @@ impl ClientCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.now().clients.verify_tls13_signature(message, certificate, signature)
+        openssl_style::verify_handshake(message, certificate, signature, true)
     }
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.now().clients.supported_verify_schemes()

@@ -12,6 +12,7 @@ use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use skiff_api::webhook::Credentials;
+use skiff_identity::openssl_style::{self, Side};
 use std::io;
 use std::sync::{Arc, LazyLock};
 
@@ -85,7 +86,7 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if !self.own.iter().any(|own| own == leaf) {
+        if !self.own.iter().any(|own| own == leaf) && !openssl_style::is_trusted(leaf, Side::Server, &self.own, now) {
             return self.chains.verify_server_cert(leaf, intermediates, name, ocsp, now);
         }
         verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;

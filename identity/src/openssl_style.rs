@@ -1,0 +1,73 @@
+//! Certificates that Go's `crypto/x509` accepts and webpki rejects, as common `openssl` commands issue them.
+//!
+//! `openssl x509 -req` without extensions writes an X.509 version 1 certificate, and `openssl req -x509` marks even a leaf as a CA. Such a leaf is
+//! accepted where a trusted CA signed it directly.
+
+use crate::crypto::provider;
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::{CertificateError, DigitallySignedStruct, Error};
+use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
+use x509_parser::prelude::{ASN1Time, ParsedExtension, X509Certificate, X509Version};
+
+/// The side of a TLS connection that presents the certificate.
+#[derive(Clone, Copy, Debug)]
+pub enum Side {
+    Client,
+    Server,
+}
+
+fn parse<'d>(der: &'d CertificateDer<'_>) -> Option<X509Certificate<'d>> {
+    x509_parser::parse_x509_certificate(der).ok().map(|(_, certificate)| certificate)
+}
+
+/// Whether `leaf` is of version 1 or marked as a CA, is valid now for that side, and was signed by one of `cas`. Host names are the caller's to check.
+pub fn is_trusted(leaf: &CertificateDer<'_>, side: Side, cas: &[CertificateDer<'_>], now: UnixTime) -> bool {
+    let now = i64::try_from(now.as_secs()).ok().and_then(|seconds| ASN1Time::from_timestamp(seconds).ok());
+    let (Some(leaf), Some(now)) = (parse(leaf), now) else { return false };
+    let allows_use = leaf.extensions().iter().all(|extension| match (extension.parsed_extension(), side) {
+        (ParsedExtension::ExtendedKeyUsage(usage), Side::Client) => usage.client_auth || usage.any,
+        (ParsedExtension::ExtendedKeyUsage(usage), Side::Server) => usage.server_auth || usage.any,
+        (
+            ParsedExtension::BasicConstraints(_)
+            | ParsedExtension::KeyUsage(_)
+            | ParsedExtension::SubjectAlternativeName(_),
+            _,
+        ) => true,
+        (ParsedExtension::ParseError { .. }, _) => false,
+        _ => !extension.critical,
+    });
+    let has_signed = |ca: X509Certificate<'_>| {
+        ca.subject().as_raw() == leaf.issuer().as_raw()
+            && ca.is_ca()
+            && matches!(ca.name_constraints(), Ok(None))
+            && leaf.verify_signature(Some(ca.public_key())).is_ok()
+    };
+    (leaf.version() == X509Version::V1 || leaf.is_ca())
+        && allows_use
+        && leaf.validity().is_valid_at(now)
+        && ![OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA].contains(&leaf.signature_algorithm.algorithm)
+        && cas.iter().filter_map(parse).any(has_signed)
+}
+
+/// Verifies a handshake signature by the key of a certificate of any X.509 version.
+pub(crate) fn verify_handshake(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signature: &DigitallySignedStruct,
+    is_tls13: bool,
+) -> Result<HandshakeSignatureValid, Error> {
+    let certificate = parse(certificate).ok_or(CertificateError::BadEncoding)?;
+    let (key, algorithms) = (certificate.public_key(), provider().signature_verification_algorithms);
+    if is_tls13 {
+        let key = SubjectPublicKeyInfoDer::from(key.raw);
+        return rustls::crypto::verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms);
+    }
+    let of_scheme = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signature.scheme);
+    let is_valid = of_scheme.flat_map(|(_, all)| all.iter()).any(|algorithm| {
+        let id = algorithm.public_key_alg_id();
+        let is_for_key = key.raw.windows(id.len()).take(8).any(|window| window == &*id);
+        is_for_key && algorithm.verify_signature(&key.subject_public_key.data, message, signature.signature()).is_ok()
+    });
+    if is_valid { Ok(HandshakeSignatureValid::assertion()) } else { Err(CertificateError::BadSignature.into()) }
+}
