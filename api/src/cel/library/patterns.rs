@@ -5,14 +5,12 @@
 use super::texts::string;
 use super::{refuse, text, texts};
 use crate::cel::budget::{pay, take};
-use crate::schema::constraints::pattern::translated;
+use crate::go_regex::{GoRegex, Parsed};
 use cel::common::types::{CelBool, CelInt, DYN_TYPE, INT_TYPE, STRING_TYPE};
 use cel::common::value::CowVal;
 use cel::{DeclarationError, Env, ExecutionError};
-use regex::Regex;
-use regex_syntax::hir::{Class, Hir, HirKind};
 use std::collections::HashMap;
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 /// How many are kept; then all are forgotten.
 const KEPT_MAX: usize = 256;
@@ -21,7 +19,7 @@ const SIZE_MAX: u64 = 20_000;
 
 #[derive(Clone)]
 struct Pattern {
-    regex: Regex,
+    regex: Arc<GoRegex>,
     size: u64,
 }
 
@@ -45,7 +43,7 @@ fn matches<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, Executio
 
 fn find<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let [value, by, budget] = take(args)?;
-    let found = pattern(&value, &by, &budget)?.find(string(&value)?).map_or("", |found| found.as_str()).to_string();
+    let found = pattern(&value, &by, &budget)?.find_all(string(&value)?, 1).pop().unwrap_or_default();
     Ok(CowVal::owned(text(found)))
 }
 
@@ -67,13 +65,16 @@ fn all<'b, 'v>(
     budget: &CowVal<'b, 'v>,
     most: usize,
 ) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let pattern = pattern(value, by, budget)?;
-    let found = pattern.find_iter(string(value)?).take(most).map(|found| found.as_str().to_string());
-    Ok(CowVal::owned(texts(found)))
+    let found = pattern(value, by, budget)?.find_all(string(value)?, most);
+    Ok(CowVal::owned(texts(found.into_iter())))
 }
 
 /// The pattern that a text is asked for, paid for.
-fn pattern(value: &CowVal<'_, '_>, by: &CowVal<'_, '_>, budget: &CowVal<'_, '_>) -> Result<Regex, ExecutionError> {
+fn pattern(
+    value: &CowVal<'_, '_>,
+    by: &CowVal<'_, '_>,
+    budget: &CowVal<'_, '_>,
+) -> Result<Arc<GoRegex>, ExecutionError> {
     let (length, by) = (string(value)?.len() as u64, string(by)?);
     let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
     let known = match kept.get(by) {
@@ -95,28 +96,14 @@ fn pattern(value: &CowVal<'_, '_>, by: &CowVal<'_, '_>, budget: &CowVal<'_, '_>)
 
 /// Whether a text can be read as a pattern, however large it is.
 pub(in crate::cel) fn is_pattern(text: &str) -> bool {
-    regex_syntax::parse(&translated(text)).is_ok()
+    Parsed::new(text).is_ok()
 }
 
 fn read(text: &str) -> Result<Pattern, String> {
-    let text = &translated(text);
-    let size = size(&regex_syntax::parse(text).map_err(|error| error.to_string())?);
+    let parsed = Parsed::new(text)?;
+    let size = parsed.size();
     if size > SIZE_MAX {
         return Err(format!("expression is too large: {size} with its repetitions written out, limit {SIZE_MAX}"));
     }
-    let regex = Regex::new(text).map_err(|error| error.to_string())?;
-    Ok(Pattern { regex, size })
-}
-
-/// How many characters and classes there are, with repetitions written out.
-fn size(hir: &Hir) -> u64 {
-    match hir.kind() {
-        HirKind::Empty | HirKind::Look(_) => 1,
-        HirKind::Literal(literal) => literal.0.len() as u64,
-        HirKind::Class(Class::Unicode(class)) => 1 + class.ranges().len() as u64 / 4,
-        HirKind::Class(Class::Bytes(_)) => 1,
-        HirKind::Repetition(one) => size(&one.sub).saturating_mul(u64::from(one.max.unwrap_or(one.min).max(1))),
-        HirKind::Capture(group) => size(&group.sub),
-        HirKind::Concat(parts) | HirKind::Alternation(parts) => parts.iter().map(size).fold(1, u64::saturating_add),
-    }
+    Ok(Pattern { regex: Arc::new(parsed.compile()?), size })
 }

@@ -1,0 +1,82 @@
+//! Shrinks Unicode classes to a few characters each.
+//!
+//! The engine matches UTF-8 bytes, so `\p{L}` takes hundreds of states and the common `[\p{L}\p{N}]{0,256}` takes tens of megabytes. But a pattern
+//! distinguishes only a few sets of characters. Each set gets one representative, and both the pattern and the text are rewritten to those.
+//! ASCII represents itself, which keeps anchors and word boundaries as they are.
+
+use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, Hir, HirKind, Repetition};
+use std::collections::{BTreeSet, HashMap};
+
+/// Sorted, disjoint ranges of code points, with exclusive ends.
+type Set = Vec<(u32, u32)>;
+
+/// How many sets times intervals are compared. A pattern with more is left as it is.
+const WORK_MAX: usize = 1 << 20;
+
+#[derive(Clone, Debug)]
+pub struct Alphabet {
+    /// The first character of each interval above ASCII, and its representative.
+    intervals: Vec<(char, char)>,
+    representatives: ClassUnicode,
+}
+
+impl Alphabet {
+    pub fn of(pattern: &Hir) -> Option<Alphabet> {
+        let mut sets = BTreeSet::new();
+        collect_sets(pattern, &mut sets);
+        let bounds = sets.iter().flatten().flat_map(|(start, end)| [*start, *end]).chain([0x80, 0xE000]);
+        let starts: BTreeSet<char> = bounds.filter_map(char::from_u32).filter(|c| !c.is_ascii()).collect();
+        if sets.len().saturating_mul(starts.len()) > WORK_MAX {
+            return None;
+        }
+        let mut by_membership: HashMap<Vec<bool>, char> = HashMap::new();
+        let interval = |start: char| {
+            let code = u32::from(start);
+            let has =
+                |set: &Set| set.get(set.partition_point(|range| range.1 <= code)).is_some_and(|range| range.0 <= code);
+            (start, *by_membership.entry(sets.iter().map(has).collect()).or_insert(start))
+        };
+        let intervals = starts.into_iter().map(interval).collect();
+        let single = by_membership.into_values().map(|c| ClassUnicodeRange::new(c, c));
+        Some(Alphabet {
+            intervals,
+            representatives: ClassUnicode::new(single.chain([ClassUnicodeRange::new('\0', '\x7f')])),
+        })
+    }
+
+    pub fn representative(&self, c: char) -> char {
+        let after = self.intervals.partition_point(|(start, _)| *start <= c);
+        after.checked_sub(1).map_or(c, |at| self.intervals[at].1)
+    }
+
+    /// The pattern over representatives, without capture groups. A literal is a set of its own, so it represents itself.
+    pub fn rewrite(&self, pattern: &Hir) -> Hir {
+        match pattern.kind() {
+            HirKind::Class(Class::Unicode(class)) => {
+                let mut class = class.clone();
+                class.intersect(&self.representatives);
+                Hir::class(Class::Unicode(class))
+            }
+            HirKind::Repetition(Repetition { min, max, greedy, sub }) => {
+                Hir::repetition(Repetition { min: *min, max: *max, greedy: *greedy, sub: Box::new(self.rewrite(sub)) })
+            }
+            HirKind::Capture(group) => self.rewrite(&group.sub),
+            HirKind::Concat(parts) => Hir::concat(parts.iter().map(|part| self.rewrite(part)).collect()),
+            HirKind::Alternation(parts) => Hir::alternation(parts.iter().map(|part| self.rewrite(part)).collect()),
+            _ => pattern.clone(),
+        }
+    }
+}
+
+fn collect_sets(pattern: &Hir, sets: &mut BTreeSet<Set>) {
+    match pattern.kind() {
+        HirKind::Class(Class::Unicode(class)) => {
+            sets.insert(class.iter().map(|range| (range.start().into(), u32::from(range.end()) + 1)).collect());
+        }
+        HirKind::Literal(literal) => {
+            let text = String::from_utf8_lossy(&literal.0);
+            sets.extend(text.chars().filter(|c| !c.is_ascii()).map(|c| vec![(c.into(), u32::from(c) + 1)]));
+        }
+        kind => kind.subs().iter().for_each(|part| collect_sets(part, sets)),
+    }
+}

@@ -1,0 +1,183 @@
+//! Translates Go's regular expression syntax (RE2) to that of `regex-syntax`.
+//!
+//! In Go, `\d`, `\w`, `\s` and `\b` are ASCII only; `[`, `&&`, `--` and `~~` in a class are literal; a brace that starts no repetition is literal;
+//! and there are `\Q...\E`, octal escapes and `\p{^Name}`. Invalid input is passed on, so that the parser reports it.
+
+use std::fmt::Write as _;
+
+/// Matches no character.
+const NOTHING: &str = r"[^\x00-\x{10FFFF}]";
+
+/// One element of a pattern or of a class.
+enum Atom {
+    /// Go also accepts surrogates, which are no `char`.
+    Code(u32),
+    Class(String),
+}
+
+pub fn translate(pattern: &str) -> String {
+    let mut out = String::with_capacity(pattern.len() + 16);
+    let mut rest = pattern;
+    while !rest.is_empty() {
+        if eat(&mut rest, r"\Q") {
+            let (quoted, after) = rest.split_once(r"\E").unwrap_or((rest, ""));
+            out.push_str(&regex_syntax::escape(quoted));
+            rest = after;
+        } else if let Some(boundary) = [r"\b", r"\B"].into_iter().find(|boundary| eat(&mut rest, boundary)) {
+            let _ = write!(out, "(?-u:{boundary})");
+        } else if eat(&mut rest, "[") {
+            class(&mut rest, &mut out);
+        } else if let Some(after) = after_group_name(rest) {
+            // Nobody reads groups here, and Go allows names that start with a digit or repeat.
+            out.push('(');
+            rest = after;
+        } else if rest.starts_with('\\') {
+            match atom(&mut rest) {
+                Some(Atom::Code(code)) => range(code, code, true, &mut out),
+                Some(Atom::Class(class)) => out.push_str(&class),
+                None => {}
+            }
+        } else if !eat(&mut rest, "(?)") {
+            if rest.starts_with('{') && !is_repetition(&rest[1..]) {
+                out.push('\\');
+            }
+            out.extend(next(&mut rest));
+        }
+    }
+    out
+}
+
+fn eat(rest: &mut &str, prefix: &str) -> bool {
+    rest.strip_prefix(prefix).map(|after| *rest = after).is_some()
+}
+
+fn next(rest: &mut &str) -> Option<char> {
+    let c = rest.chars().next()?;
+    *rest = &rest[c.len_utf8()..];
+    Some(c)
+}
+
+/// The text after the leading characters that satisfy `accepts`, of which there must be one.
+fn after_some(text: &str, accepts: impl Fn(char) -> bool) -> Option<&str> {
+    Some(text.trim_start_matches(accepts)).filter(|after| after.len() < text.len())
+}
+
+fn after_group_name(text: &str) -> Option<&str> {
+    let name = text.strip_prefix("(?P<").or_else(|| text.strip_prefix("(?<"))?;
+    after_some(name, |c| c.is_ascii_alphanumeric() || c == '_')?.strip_prefix('>')
+}
+
+/// Whether the text starts with `n}`, `n,}` or `n,m}`, without leading zeros.
+fn is_repetition(text: &str) -> bool {
+    let after_number = |text| match str::strip_prefix(text, '0') {
+        Some(after) => Some(after),
+        None => after_some(text, |c| c.is_ascii_digit()),
+    };
+    let Some(mut rest) = after_number(text) else { return false };
+    if eat(&mut rest, ",") {
+        rest = after_number(rest).unwrap_or(rest);
+    }
+    rest.starts_with('}')
+}
+
+/// Translates a class whose opening bracket was read.
+fn class(rest: &mut &str, out: &mut String) {
+    out.push_str(if eat(rest, "^") { "[^" } else { "[" });
+    let mut is_first = true;
+    // A closing bracket is literal in the first place.
+    while std::mem::take(&mut is_first) || !eat(rest, "]") {
+        let after_name =
+            rest.strip_prefix("[:").and_then(|name| after_some(name, |c| c.is_ascii_lowercase() || c == '^'));
+        if let Some(after) = after_name.and_then(|after| after.strip_prefix(":]")) {
+            out.push_str(&rest[..rest.len() - after.len()]);
+            *rest = after;
+            continue;
+        }
+        match atom(rest) {
+            None => return,
+            Some(Atom::Class(class)) => out.push_str(&class),
+            Some(Atom::Code(low)) if !rest.starts_with("-]") && eat(rest, "-") => match atom(rest) {
+                Some(Atom::Code(high)) => range(low, high, false, out),
+                Some(Atom::Class(class)) => drop(write!(out, r"\x{{{low:X}}}-{class}")),
+                None => return,
+            },
+            Some(Atom::Code(code)) => range(code, code, false, out),
+        }
+    }
+    out.push(']');
+}
+
+/// Writes a range without its surrogates; `alone` for a single character outside a class.
+fn range(low: u32, high: u32, alone: bool, out: &mut String) {
+    let is_surrogate = |code| (0xD800..0xE000).contains(&code);
+    let (from, to) = (if is_surrogate(low) { 0xE000 } else { low }, if is_surrogate(high) { 0xD7FF } else { high });
+    let _ = match (is_surrogate(low) && is_surrogate(high), alone) {
+        (true, _) => write!(out, "{NOTHING}"),
+        (false, true) => write!(out, r"\x{{{from:X}}}"),
+        (false, false) => write!(out, r"\x{{{from:X}}}-\x{{{to:X}}}"),
+    };
+}
+
+/// Reads one character or escape.
+fn atom(rest: &mut &str) -> Option<Atom> {
+    let c = next(rest)?;
+    if c != '\\' {
+        return Some(Atom::Code(c.into()));
+    }
+    if let Some(code) = numeric_escape(rest) {
+        return Some(Atom::Code(code));
+    }
+    let Some(c) = next(rest) else { return Some(Atom::Class("\\".into())) };
+    let perl = |class: &str| Atom::Class(format!("[{}{class}]", if c.is_uppercase() { "^" } else { "" }));
+    Some(match c {
+        'd' | 'D' => perl("0-9"),
+        'w' | 'W' => perl("0-9A-Za-z_"),
+        's' | 'S' => perl(r"\t\n\f\r "),
+        'p' | 'P' => Atom::Class(unicode_class(rest, c == 'P')),
+        'a' => Atom::Code(7),
+        't' => Atom::Code(9),
+        'n' => Atom::Code(10),
+        'v' => Atom::Code(11),
+        'f' => Atom::Code(12),
+        'r' => Atom::Code(13),
+        c if c.is_ascii() && !c.is_ascii_alphanumeric() => Atom::Code(c.into()),
+        c => Atom::Class(format!("\\{c}")),
+    })
+}
+
+/// Reads `0`, `12` or `101` (octal), `x41` or `x{41}`. Earlier releases also accepted `u0041`.
+fn numeric_escape(rest: &mut &str) -> Option<u32> {
+    let text = *rest;
+    let octal = text.bytes().take(3).take_while(|byte| (b'0'..=b'7').contains(byte)).count();
+    let (digits, radix, after) = if octal > 1 || text.starts_with('0') {
+        (&text[..octal], 8, &text[octal..])
+    } else if let Some(braced) = text.strip_prefix("x{").or_else(|| text.strip_prefix("u{")) {
+        let after = after_some(braced, |c| c.is_ascii_hexdigit())?;
+        (&braced[..braced.len() - after.len()], 16, after.strip_prefix('}')?)
+    } else {
+        let length = [("x", 2), ("u", 4)].into_iter().find(|(letter, _)| text.starts_with(letter))?.1;
+        let (digits, after) = text[1..].split_at_checked(length)?;
+        (digits, 16, after)
+    };
+    let code = u32::from_str_radix(digits, radix).ok()?;
+    *rest = after;
+    Some(code)
+}
+
+/// Reads the name after `\p` or `\P`.
+fn unicode_class(rest: &mut &str, is_negated: bool) -> String {
+    let text = *rest;
+    let name = if eat(rest, "{") {
+        let (name, after) = rest.split_once('}').unwrap_or((rest, ""));
+        *rest = after;
+        name
+    } else {
+        &text[..next(rest).map_or(0, char::len_utf8)]
+    };
+    match (name.trim_start_matches('^'), is_negated != name.starts_with('^')) {
+        ("Cs", false) => NOTHING.into(),
+        ("Cs", true) => r"\p{Any}".into(),
+        (name, false) => format!(r"\p{{{name}}}"),
+        (name, true) => format!(r"\P{{{name}}}"),
+    }
+}
