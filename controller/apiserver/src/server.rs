@@ -137,7 +137,7 @@ impl ApiServer {
             answers: Default::default(),
             ready: false.into(),
         });
-        state.issuers.keep(&reach, &state.config, trusted);
+        state.issuers.keep(&state.config, trusted);
         delivery.flatten().into_iter().for_each(|delivery| drop(tokio::spawn(delivery.run(reach.clone()))));
         let server = ApiServer { state, grpc: None };
         server.keep_objects();

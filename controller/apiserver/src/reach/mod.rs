@@ -10,6 +10,7 @@
 //!
 //! A server need not be in the pod network: the way to a pod is always the connection that its node's agent holds.
 
+mod download;
 mod followed;
 mod kubeconfig;
 mod lines;
@@ -18,6 +19,7 @@ mod post;
 mod service;
 mod trust;
 
+pub use download::download;
 pub use followed::Followed;
 pub use post::Question;
 pub use service::{Behind, ready};

@@ -19,7 +19,6 @@ use tokio_rustls::TlsConnector;
 /// What is asked, and how much of an answer is taken.
 #[derive(Clone, Debug)]
 pub struct Question {
-    /// Without one, the server is only read from.
     pub body: Bytes,
     pub seconds_max: u64,
     pub answer_bytes_max: usize,
@@ -35,16 +34,6 @@ pub struct Unanswered {
 }
 
 impl Reach {
-    /// Reads what is at the address.
-    pub async fn get(
-        &self,
-        endpoint: &Endpoint,
-        seconds_max: u64,
-        answer_bytes_max: usize,
-    ) -> Result<Bytes, Unanswered> {
-        self.post(endpoint, &Question { body: Bytes::new(), seconds_max, answer_bytes_max }).await
-    }
-
     /// Asks, and gives the body of the answer.
     pub async fn post(&self, endpoint: &Endpoint, question: &Question) -> Result<Bytes, Unanswered> {
         let within = Duration::from_secs(question.seconds_max);
@@ -106,13 +95,9 @@ fn read_problem(error: &(dyn Error + Send + Sync + 'static), bytes_max: usize) -
 }
 
 fn request(endpoint: &Endpoint, question: &Question) -> Result<Request<Full<Bytes>>, String> {
-    let (method, target) = match question.body.is_empty() {
-        true => (Method::GET, endpoint.path().to_owned()),
-        false => (Method::POST, endpoint.target(question.seconds_max)),
-    };
     let mut request = Request::builder()
-        .method(method)
-        .uri(target)
+        .method(Method::POST)
+        .uri(endpoint.target(question.seconds_max))
         .header(HOST, endpoint.authority())
         .header(USER_AGENT, "kube-apiserver-admission")
         .header(CONTENT_TYPE, "application/json")
@@ -141,7 +126,7 @@ fn undialled(status: &Status) -> String {
 }
 
 /// What is at the bottom of an error.
-fn cause(error: &(dyn Error + 'static)) -> String {
+pub(super) fn cause(error: &(dyn Error + 'static)) -> String {
     let mut deepest = error;
     while let Some(source) = deepest.source() {
         deepest = source;

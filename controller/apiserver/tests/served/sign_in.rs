@@ -25,7 +25,8 @@ impl Issuer {
         let own = address.clone();
         let site = Site::start(move |path, _| match path {
             "/discovery" => json!({"issuer": issuer, "jwks_uri": own.get()}),
-            "/keys" => shown.lock().unwrap_or_else(PoisonError::into_inner).key_set(),
+            "/keys" => json!("/moved-keys"),
+            "/moved-keys" => shown.lock().unwrap_or_else(PoisonError::into_inner).key_set(),
             _ => json!(404),
         });
         let site = site.await?;

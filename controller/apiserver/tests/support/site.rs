@@ -36,7 +36,7 @@ struct Heard {
 }
 
 impl Site {
-    /// Answers each request by what `answer` makes of its path and body: with null, never; with a number, by that code.
+    /// Answers each request by what `answer` makes of its path and body: with null, never; with a number, by that code; with a string, by a redirect to it.
     pub async fn start(answer: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> anyhow::Result<Site> {
         skiff_identity::install_crypto();
         let names = ["localhost", "127.0.0.1", "hook.default.svc"].map(String::from);
@@ -102,6 +102,10 @@ async fn respond(
     let mut response = Response::new(Full::new(Bytes::from(answer.to_string())));
     if let Some(code) = answer.as_u64().and_then(|code| u16::try_from(code).ok()) {
         *response.status_mut() = hyper::StatusCode::from_u16(code).unwrap_or_default();
+    }
+    if let Some(location) = answer.as_str().and_then(|location| location.parse().ok()) {
+        *response.status_mut() = hyper::StatusCode::FOUND;
+        response.headers_mut().insert("location", location);
     }
     Ok(response)
 }

@@ -4,10 +4,9 @@ use super::claims::Rules;
 use super::config::IssuerConfig;
 use super::keys::{KeySet, Token, Verdict};
 use crate::auth::user::UserInfo;
-use crate::reach::Reach;
+use crate::reach::download;
 use serde_json::Value;
 use skiff_api::meta;
-use skiff_api::webhook::Endpoint;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -22,8 +21,6 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// How long a token waits for the key that it names.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-const SECONDS_MAX: u64 = 10;
-const BYTES_MAX: usize = 1 << 20;
 
 /// An issuer that is trusted, as long as this lives.
 #[derive(Debug)]
@@ -52,13 +49,13 @@ struct Known {
 
 impl Issuer {
     /// Begins to read the issuer's keys. Until they are read, those are good that were known `before`.
-    pub fn start(reach: &Reach, config: IssuerConfig, rules: Rules, before: Option<&Issuer>) -> Issuer {
+    pub fn start(config: IssuerConfig, rules: Rules, before: Option<&Issuer>) -> Issuer {
         let keys = Arc::new(Keys::default());
         if let Some(before) = before {
             let set = before.keys.known.borrow().set.clone();
             keys.known.send_modify(|known| known.set = set);
         }
-        let reading = tokio::spawn(keep(reach.clone(), config.clone(), keys.clone()));
+        let reading = tokio::spawn(keep(config.clone(), keys.clone()));
         Issuer { config, rules, keys, _reading: AbortOnDropHandle::new(reading) }
     }
 
@@ -90,11 +87,11 @@ impl Issuer {
 }
 
 /// Reads the keys now, when they are wanted, and now and then.
-async fn keep(reach: Reach, config: IssuerConfig, keys: Arc<Keys>) {
+async fn keep(config: IssuerConfig, keys: Arc<Keys>) {
     let mut pause = PAUSE_MIN;
     loop {
         let began = Instant::now();
-        let read = read(&reach, &config).await;
+        let read = read(&config).await;
         let has_failed = read.is_err();
         if let Err(why) = &read
             && keys.known.borrow().problem.is_empty()
@@ -118,23 +115,18 @@ async fn keep(reach: Reach, config: IssuerConfig, keys: Arc<Keys>) {
     }
 }
 
-async fn read(reach: &Reach, config: &IssuerConfig) -> Result<KeySet, String> {
+async fn read(config: &IssuerConfig) -> Result<KeySet, String> {
     let discovery = match config.discovery_url.as_str() {
         "" => format!("{}/.well-known/openid-configuration", config.url.trim_end_matches('/')),
         other => other.to_owned(),
     };
-    let found: Value = serde_json::from_slice(&get(reach, config, &discovery).await?)
+    let ca = config.certificate_authority.as_bytes();
+    let found: Value = serde_json::from_slice(&download(&discovery, ca).await?)
         .map_err(|error| format!("{discovery} is no JSON: {error}"))?;
     let issuer = meta::str_at(&found, &["issuer"]);
     if issuer != config.url {
         return Err(format!("{discovery} is of the issuer {issuer:?}, not of {:?}", config.url));
     }
     let keys = meta::str_at(&found, &["jwks_uri"]);
-    KeySet::read(&get(reach, config, keys).await?).map_err(|why| format!("{keys}: {why}"))
-}
-
-async fn get(reach: &Reach, config: &IssuerConfig, url: &str) -> Result<bytes::Bytes, String> {
-    let mut endpoint = Endpoint::read(&serde_json::json!({"url": url}))?;
-    endpoint.authorities = config.certificate_authority.clone().into_bytes();
-    reach.get(&endpoint, SECONDS_MAX, BYTES_MAX).await.map_err(|unanswered| unanswered.why)
+    KeySet::read(&download(keys, ca).await?).map_err(|why| format!("{keys}: {why}"))
 }

@@ -6,7 +6,6 @@ use super::issuer::Issuer;
 use super::keys::Token;
 use crate::auth::user::UserInfo;
 use crate::config::Config;
-use crate::reach::Reach;
 use crate::settings;
 use anyhow::{Context as _, bail};
 use skiff_api::validate::FieldError;
@@ -100,11 +99,11 @@ impl Issuers {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn exchange(&self, reach: &Reach, trusted: Trusted) {
+    fn exchange(&self, trusted: Trusted) {
         let before = self.now();
         let start = |(config, rules): (IssuerConfig, Rules)| {
             let same = before.issuers.iter().find(|issuer| issuer.config == config);
-            Issuer::start(reach, config, rules, same)
+            Issuer::start(config, rules, same)
         };
         let issuers = trusted.issuers.into_iter().map(start).collect();
         let anonymous = trusted.anonymous;
@@ -112,12 +111,12 @@ impl Issuers {
     }
 
     /// Trusts them from now on, and follows the file that says so.
-    pub fn keep(&self, reach: &Reach, config: &Config, trusted: Trusted) {
-        self.exchange(reach, trusted);
+    pub fn keep(&self, config: &Config, trusted: Trusted) {
+        self.exchange(trusted);
         if let Some(path) = config.sign_in.configuration.clone() {
-            let (issuers, reach, own) = (self.clone(), reach.clone(), config.tokens.issuer().to_owned());
+            let (issuers, own) = (self.clone(), config.tokens.issuer().to_owned());
             tokio::spawn(settings::follow(path, move |text| {
-                issuers.exchange(&reach, Trusted::parse(text, &own)?);
+                issuers.exchange(Trusted::parse(text, &own)?);
                 Ok(())
             }));
         }
