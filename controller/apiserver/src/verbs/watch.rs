@@ -91,10 +91,6 @@ pub async fn watch(state: &Arc<State>, call: &Call) -> Result<WatchStream, Statu
     let timeout = call.query.integer("timeoutSeconds")?.filter(|s| *s > 0);
     let timeout = timeout.map(|s| Duration::from_secs(s.unsigned_abs()).min(TIMEOUT_MAX));
     let selection = Selection::parse(call)?;
-    if selection.is_of_converted() {
-        let told = "a webhook says how these objects look in this version, so they cannot be watched by its fields; watch by labels, or in the version in which they are stored";
-        return Err(Status::bad_request(told));
-    }
     let version = parse_version(call.query.text("resourceVersion"))?;
     let wants_initial = call.query.flag("sendInitialEvents");
     let mut options = Options {
@@ -105,6 +101,12 @@ pub async fn watch(state: &Arc<State>, call: &Call) -> Result<WatchStream, Statu
         timeout,
     };
     options.initial_bookmark &= options.bookmarks;
+    if !options.initial && options.version == 0 {
+        // Neither a version nor initial events: the watch starts now.
+        let range = selection.range(&call.kind, call.key_namespace());
+        let request = RangeRequest { range, limit: 1, keys_only: true, ..Default::default() };
+        options.version = state.store.range_sealed(request).await.map_err(store_status)?.revision;
+    }
     open(state, &call.kind, call.key_namespace(), selection, options).await
 }
 
@@ -193,7 +195,7 @@ impl WatchStream {
     /// The next thing to tell, its object in the version of the watch's kind; None when the watch is over. Cancel safe.
     pub async fn next(&mut self) -> Option<Notice> {
         loop {
-            if let Some(state) = self.converter.clone().filter(|_| self.converted == 0 && !self.ready.is_empty()) {
+            while let Some(state) = self.converter.clone().filter(|_| self.converted == 0 && !self.ready.is_empty()) {
                 self.convert(&state).await;
             }
             self.converted = self.converted.saturating_sub(1);
@@ -239,8 +241,19 @@ impl WatchStream {
 
     fn take(&mut self, batch: &WatchBatch) {
         self.seen = self.seen.max(batch.revision);
-        let notices: Vec<_> = batch.events.iter().filter_map(|event| self.notice(event)).collect();
-        self.ready.extend(notices);
+        for event in &batch.events {
+            match (self.notice(event), &event.prev) {
+                // Whether the object matched before and matches now shows only after conversion: see `select_converted`.
+                (Some(Notice::Change { change: Change::Modified, object }), Some(prev))
+                    if self.selection.is_of_converted() =>
+                {
+                    let before = Stored::at(prev, object.revision);
+                    self.ready.push_back(Notice::Change { change: Change::Deleted, object: before });
+                    self.ready.push_back(Notice::Change { change: Change::Added, object });
+                }
+                (notice, _) => self.ready.extend(notice),
+            }
+        }
     }
 
     /// Ends with what happened until the kind went, its last deletions: its client cannot ask for them again.
@@ -266,7 +279,8 @@ impl WatchStream {
 
     /// Has the first of those that are ready converted; where that fails, the watch ends with the reason.
     async fn convert(&mut self, state: &State) {
-        let first = self.ready.iter().take(CONVERTED_MAX);
+        let splits_pair = matches!(self.ready.get(CONVERTED_MAX), Some(Notice::Change { change: Change::Added, .. }));
+        let first = self.ready.iter().take(CONVERTED_MAX + usize::from(splits_pair));
         let objects = first.clone().filter_map(|notice| match notice {
             Notice::Change { object, .. } => Some(object.clone()),
             _ => None,
@@ -281,6 +295,9 @@ impl WatchStream {
                 });
                 changes.zip(objects).for_each(|(old, new)| *old = new);
                 self.converted = count;
+                if self.selection.is_of_converted() {
+                    self.select_converted();
+                }
             }
             Err(status) => {
                 self.ready = [Notice::Error(status)].into();
@@ -288,6 +305,23 @@ impl WatchStream {
                 self.failed = true;
             }
         }
+    }
+
+    /// Applies the field selector to the converted events. An update was queued as a deletion and an addition: if both match, they become one again.
+    fn select_converted(&mut self) {
+        let mut selected: Vec<Notice> = Vec::new();
+        for notice in self.ready.drain(..self.converted) {
+            match (notice, selected.last_mut()) {
+                (Notice::Change { object, .. }, _) if !self.selection.has_fields(&object) => {}
+                (
+                    Notice::Change { change: Change::Added, object },
+                    Some(Notice::Change { change: change @ Change::Deleted, object: before }),
+                ) if before.revision == object.revision => (*change, *before) = (Change::Modified, object),
+                (notice, _) => selected.push(notice),
+            }
+        }
+        self.converted = selected.len();
+        selected.into_iter().rev().for_each(|notice| self.ready.push_front(notice));
     }
 
     fn notice(&self, event: &Arc<Event>) -> Option<Notice> {

@@ -529,6 +529,29 @@ async fn a_definition_ends_without_its_webhook() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
+async fn a_watch_selects_by_a_converted_field() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let hook = Hook::start(converted).await?;
+    define(&cluster, &hook).await?;
+    let other = done(&cluster, "POST", SHIPS, ship("v1", "other", json!({"rig": {"masts": 1}})), 201).await?.json();
+    done(&cluster, "POST", SHIPS, ship("v1", "brig", json!({"rig": {"masts": 2}})), 201).await?;
+    let (brig, masts) = (format!("{SHIPS}/brig"), |masts: i32| json!({"spec": {"rig": {"masts": masts}}}));
+    for patch in [json!({"metadata": {"labels": {"a": "b"}}}), masts(3), masts(4), masts(2)] {
+        done(&cluster, "PATCH", &brig, patch, 200).await?;
+    }
+    let since = other["metadata"]["resourceVersion"].as_str().unwrap_or_default();
+    for (version, expect) in [(since, &["ADDED", "MODIFIED", "DELETED", "ADDED"][..]), ("", &["ADDED"])] {
+        let path =
+            format!("{OLD_SHIPS}?watch=1&timeoutSeconds=1&fieldSelector=spec.masts%3D2&resourceVersion={version}");
+        let text = ask(&cluster, "GET", &path, Value::Null).await?.text;
+        let events = text.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
+        assert_eq!(events.iter().map(|event| &event["type"]).collect::<Vec<_>>(), expect, "{text}");
+        assert!(events.iter().all(|event| event["object"]["spec"] == json!({"masts": 2})), "{text}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn five_hundred_are_converted_by_one_question() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let hook = Hook::start(converted).await?;
