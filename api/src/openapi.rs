@@ -72,10 +72,11 @@ fn as_given(kind: &Kind, mut schema: Value) -> Value {
     if !properties.is_object() {
         *properties = json!({});
     }
-    properties["apiVersion"] =
-        json!({"type": "string", "description": format!("Version of the API: {}.", kind.api_version())});
+    // Upstream's conformance test of `kubectl explain` looks for the first words of these descriptions.
+    let version = format!("APIVersion defines the group and version of this object: {}.", kind.api_version());
+    properties["apiVersion"] = json!({"type": "string", "description": version});
     properties["kind"] = json!({"type": "string", "description": format!("Kind of the object: {}.", kind.kind)});
-    let described = "Name, namespace, labels and annotations.";
+    let described = "Standard object's metadata: name, namespace, labels and annotations.";
     properties["metadata"] =
         json!({"allOf": [reference(&schema::full_name("meta.v1.ObjectMeta"))], "description": described});
     schema["x-kubernetes-group-version-kind"] = json!([gvk(kind, &kind.kind)]);

@@ -61,6 +61,19 @@ fn log_blocked_for() -> Duration {
     since.elapsed()
 }
 
+/// The result of every check now, as a gauge.
+pub fn metrics(state: &State) -> String {
+    let mut out = "# HELP kubernetes_healthcheck Whether a health check passes.\n# TYPE kubernetes_healthcheck gauge\n"
+        .to_owned();
+    for root in ["healthz", "livez", "readyz"] {
+        for check in checks(root) {
+            let value = u8::from(passes(state, check).is_ok());
+            let _ = writeln!(out, "kubernetes_healthcheck{{name=\"{check}\",type=\"{root}\"}} {value}");
+        }
+    }
+    out
+}
+
 pub fn answer(state: &State, asked: &Asked<'_>, root: &str, below: &str) -> Response {
     let text = |code: u16, body: String| respond::response(code, "text/plain; charset=utf-8", body);
     let all = checks(root);

@@ -26,6 +26,8 @@ use skiff_api::status::Status;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
+
 /// What is asked of a path.
 pub struct Asked<'a> {
     pub path: &'a str,
@@ -103,9 +105,11 @@ pub async fn answer(state: &State, asked: &Asked<'_>) -> Result<Response, Status
         ["metrics"] => {
             let further = state.config.further_metrics.as_ref().map(|write| write.0()).unwrap_or_default();
             let audit = state.audit.as_ref().map(|audit| audit.metrics()).unwrap_or_default();
-            let text = format!("{}{audit}{}{further}", state.metrics.render(), state.store.store().metrics());
-            Ok(respond::response(200, "text/plain; version=0.0.4; charset=utf-8", text))
+            let parts =
+                [state.metrics.render(), state.fairness.metrics(), audit, state.store.store().metrics(), further];
+            Ok(respond::response(200, PROMETHEUS_TEXT, parts.concat()))
         }
+        ["metrics", "slis"] => Ok(respond::response(200, PROMETHEUS_TEXT, health::metrics(state))),
         ["api"] | ["apis"] | ["api", _] | ["apis", _] | ["apis", _, _] => {
             discovery::answer(state, asked, &parts, &aggregate::elsewhere(state).await)
         }
@@ -149,6 +153,7 @@ fn paths(kinds: &Registry, elsewhere: &[Arc<ApiService>]) -> Vec<String> {
         "apis",
         "apis/",
         "metrics",
+        "metrics/slis",
         "openapi/v2",
         "openapi/v3",
         "openapi/v3/",

@@ -69,17 +69,14 @@ fn to_v2(schema: &mut Value) {
     if is_nullable {
         map.shift_remove("type");
     }
-    // kubectl holds an object to what is named here, and what has no type to nothing.
-    if is_nullable || map.get("x-kubernetes-preserve-unknown-fields").is_some_and(|open| open == true) {
+    // kubectl rejects fields that a schema with properties does not name, so an open schema publishes none.
+    let is_open = map.get("x-kubernetes-preserve-unknown-fields").is_some_and(|open| open == true);
+    if is_open && map.contains_key("x-kubernetes-group-version-kind") {
+        map.retain(|key, _| key == "x-kubernetes-group-version-kind");
+        map.insert("type".into(), "object".into());
+    } else if is_nullable || is_open {
         map.shift_remove("items");
-        let of_every_object = |name: &str| matches!(name, "apiVersion" | "kind" | "metadata");
-        let is_kind = map.contains_key("x-kubernetes-group-version-kind");
-        if let Some(properties) = map.get_mut("properties").and_then(Value::as_object_mut) {
-            properties.retain(|name, _| is_kind && of_every_object(name));
-        }
-        if map.get("properties").and_then(Value::as_object).is_some_and(Map::is_empty) {
-            map.shift_remove("properties");
-        }
+        map.shift_remove("properties");
     }
     for key in ["items", "additionalProperties"] {
         map.get_mut(key).into_iter().for_each(to_v2);
@@ -190,7 +187,7 @@ mod tests {
         check(json!({"type": "object", "nullable": true, "properties": {"a": {}}}), json!({}));
         check(
             json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true, "x-kubernetes-group-version-kind": [], "properties": {"kind": {}, "spec": {}}}),
-            json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true, "x-kubernetes-group-version-kind": [], "properties": {"kind": {}}}),
+            json!({"type": "object", "x-kubernetes-group-version-kind": []}),
         );
         check(
             json!({"x-kubernetes-int-or-string": true, "anyOf": [{"type": "integer"}, {"type": "string"}]}),

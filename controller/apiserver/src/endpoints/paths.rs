@@ -83,7 +83,12 @@ fn add(
 ) {
     let mut operations = Map::new();
     for (method, verb) in verbs.iter().filter(|(_, verb)| spoken.verbs.iter().any(|v| v == verb)) {
-        operations.insert(method.to_string(), operation(path, kind, method, verb, spoken));
+        let mut operation = operation(path, kind, method, verb, spoken);
+        // Go clients drop an empty list when they write a document again, and upstream's round-trip test compares the two.
+        if let Some(members) = operation.as_object_mut() {
+            members.retain(|_, member| *member != json!([]));
+        }
+        operations.insert(method.to_string(), operation);
     }
     if operations.is_empty() {
         return;

@@ -206,6 +206,18 @@ impl Fairness {
         tokio::join!(self.table.clone().follow(store, format!("{}{GROUP}/", keys::ROOT)), arranging);
     }
 
+    /// The seats of each limited priority level, in the Prometheus text format.
+    pub fn metrics(&self) -> String {
+        const NAME: &str = "apiserver_flowcontrol_nominal_limit_seats";
+        let levels = self.table.with(|table| table.order.limits(self.hall.size));
+        let lines =
+            levels.iter().map(|(level, limits)| format!("{NAME}{{priority_level={level:?}}} {}\n", limits.nominal));
+        format!(
+            "# HELP {NAME} Concurrent requests of a priority level.\n# TYPE {NAME} gauge\n{}",
+            lines.collect::<String>()
+        )
+    }
+
     /// By what the request is let in, or is not; None for one that takes no seat, and where nothing is known yet.
     pub fn classify(&self, user: &UserInfo, info: &RequestInfo) -> Option<Class> {
         if is_long(info) {

@@ -109,3 +109,10 @@ pub async fn ask(
     let reply = question.ask(cluster).await?;
     Ok((reply.code, reply.json()))
 }
+
+/// A request by a cluster administrator; a null body is none.
+pub async fn as_admin(cluster: &Cluster, method: &str, path: &str, body: Value) -> anyhow::Result<Reply> {
+    let pair = cluster.user("root", Some("system:masters"))?;
+    let body = if body.is_null() { String::new() } else { body.to_string() };
+    Question { pair: Some(&pair), method, path, body, ..Default::default() }.ask(cluster).await
+}

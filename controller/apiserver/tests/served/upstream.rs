@@ -1,0 +1,56 @@
+//! Behaviour that Kubernetes' end-to-end tests rely on: watches, OpenAPI documents, protobuf and metrics.
+
+use crate::support::Cluster;
+use crate::support::ask::{Question, as_admin};
+use serde_json::{Value, json};
+
+#[tokio::test]
+async fn a_watch_without_initial_events_starts_now() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    cluster.create("", "configmaps", "default", json!({"metadata": {"name": "before"}})).await?;
+    let watch = "/api/v1/namespaces/default/configmaps?watch=1&timeoutSeconds=1&resourceVersionMatch=NotOlderThan";
+    for (options, is_sent) in [("false", false), ("false&resourceVersion=0", false), ("true", true)] {
+        let reply = as_admin(&cluster, "GET", &format!("{watch}&sendInitialEvents={options}"), Value::Null).await?;
+        assert_eq!((reply.code, reply.text.contains("before")), (200, is_sent), "{options}: {}", reply.text);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn openapi_v3_has_no_empty_list_that_go_would_drop() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let reply = as_admin(&cluster, "GET", "/openapi/v3/apis/apps/v1", Value::Null).await?;
+    assert!(reply.text.contains("\"parameters\":[{") && !reply.text.contains(":[]"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_absent_schema_reference_stays_absent_in_protobuf() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let version =
+        json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let spec = json!({"group": "a.example", "scope": "Cluster", "names": {"plural": "as", "kind": "A"}, "versions": [version]});
+    let definition = json!({"metadata": {"name": "as.a.example"}, "spec": spec});
+    cluster.create("apiextensions.k8s.io", "customresourcedefinitions", "", definition).await?;
+    let pair = cluster.user("root", Some("system:masters"))?;
+    let (path, accept) =
+        ("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/as.a.example", "application/vnd.kubernetes.protobuf");
+    let reply = Question { pair: Some(&pair), method: "GET", path, accept, ..Default::default() }.ask(&cluster).await?;
+    // Empty fields 1 (id), 2 ($schema) and 4 (description), then the type. Field 3 is $ref.
+    let schema = b"\x0a\x00\x12\x00\x22\x00\x2a\x06object";
+    assert!(reply.bytes.windows(schema.len()).any(|window| window == schema), "{:?}", reply.text);
+    Ok(())
+}
+
+#[tokio::test]
+async fn metrics_show_priority_levels_and_health_checks() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let slis = as_admin(&cluster, "GET", "/metrics/slis", Value::Null).await?.text;
+    assert!(slis.contains("kubernetes_healthcheck{name=\"store\",type=\"readyz\"} 1\n"), "{slis}");
+    let series = "apiserver_flowcontrol_nominal_limit_seats{priority_level=\"workload-low\"} ";
+    let appears = async {
+        while !as_admin(&cluster, "GET", "/metrics", Value::Null).await?.text.contains(series) {}
+        Ok(())
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(30), appears).await?
+}
