@@ -11,7 +11,7 @@ use skiff_api::status::Status;
 
 /// Where a pod's token is mounted.
 const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-const MIRROR: &str = "kubernetes.io/config.mirror";
+pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
 /// A little over an hour: the kubelet's rotation works on the hour.
 const TOKEN_SECONDS: i64 = 3607;
 
@@ -43,7 +43,6 @@ pub async fn service_account(admission: &mut Admission<'_>, pod: &mut Value) -> 
         return Err(admission.forbidden(&name, &why));
     };
     let account = account.decode();
-    check_secrets(admission, pod, &account)?;
     let says = |object: &Value, path: &[&str]| meta::at(object, path).and_then(Value::as_bool);
     let automount = says(pod, &["spec", "automountServiceAccountToken"])
         .or_else(|| says(&account, &["automountServiceAccountToken"]))
@@ -54,25 +53,6 @@ pub async fn service_account(admission: &mut Admission<'_>, pod: &mut Value) -> 
     let pull = meta::list_at(&account, &["imagePullSecrets"]);
     if meta::list_at(pod, &["spec", "imagePullSecrets"]).is_empty() && !pull.is_empty() {
         pod["spec"]["imagePullSecrets"] = json!(pull);
-    }
-    Ok(())
-}
-
-/// An account may say that its pods mount only the secrets it lists.
-fn check_secrets(admission: &Admission<'_>, pod: &Value, account: &Value) -> Result<(), Status> {
-    if meta::annotation(account, "kubernetes.io/enforce-mountable-secrets") != Some("true") {
-        return Ok(());
-    }
-    let listed: Vec<&str> = meta::list_at(account, &["secrets"]).iter().map(|s| meta::str_at(s, &["name"])).collect();
-    for volume in meta::list_at(pod, &["spec", "volumes"]) {
-        let secret = meta::str_at(volume, &["secret", "secretName"]);
-        if !secret.is_empty() && !listed.contains(&secret) {
-            let why = format!(
-                "volume with secret.secretName={secret:?} is not allowed because service account {} does not reference that secret",
-                meta::name(account)
-            );
-            return Err(admission.forbidden(meta::name(pod), &why));
-        }
     }
     Ok(())
 }

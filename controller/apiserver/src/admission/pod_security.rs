@@ -24,7 +24,12 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
         }
         return Ok(());
     }
-    let is_pod = kind.is("", "Pod") && (admission.operation == Operation::Create || sub == "ephemeralcontainers");
+    let is_pod = kind.is("", "Pod");
+    if is_pod
+        && !(matches!(sub, "" | "ephemeralcontainers") && admission.old.is_none_or(|old| changes_code(old, object)))
+    {
+        return Ok(());
+    }
     let template = match kind.rules.pod_template() {
         _ if is_pod => Some(object),
         path => path.and_then(|path| meta::at(object, path)),
@@ -45,6 +50,22 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
         admission.call.warn(format!("would violate {}", warned.told(&violations)));
     }
     Ok(())
+}
+
+/// Whether an update changes what a pod runs, or its profiles. Other updates pass, so that a pod from before the policy can be relabelled and deleted.
+fn changes_code(old: &Value, new: &Value) -> bool {
+    let images = |pod| {
+        let all =
+            ["containers", "initContainers", "ephemeralContainers"].map(|list| meta::list_at(pod, &["spec", list]));
+        all.into_iter().flatten().map(|container| meta::str_at(container, &["image"]))
+    };
+    let is_profile = |key: &str| {
+        key.starts_with("container.apparmor.security.beta.kubernetes.io/")
+            || key.contains("seccomp.security.alpha.kubernetes.io/")
+    };
+    let mut annotations = meta::map_at(new, &["metadata", "annotations"]).into_iter().flatten();
+    !images(old).eq(images(new))
+        || annotations.any(|(key, value)| is_profile(key) && meta::annotation(old, key) != value.as_str())
 }
 
 /// Warns of pods that are there already and would not be let in any more.

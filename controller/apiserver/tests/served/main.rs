@@ -16,13 +16,16 @@ mod identities;
 mod kinds;
 mod lists;
 mod nodes;
+mod openssl;
 mod plugins;
+mod pod_guards;
 mod policies;
 mod protobuf;
 mod relay;
 mod scale;
 mod service_ranges;
 mod sign_in;
+mod upstream;
 mod webhooks;
 
 #[path = "../support/backend.rs"]
