@@ -38,6 +38,8 @@ const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// An annotation larger than this is dropped rather than stored (bytes, of all annotations).
 const ANNOTATIONS_MAX: usize = 256 * 1024;
+/// A conflict error counts all fields and lists this many.
+const CONFLICTS_SHOWN_MAX: usize = 500;
 
 /// The object after `manager` applied `applied` to `live`, `managedFields` included. It is neither defaulted nor
 /// validated yet.
@@ -359,8 +361,8 @@ fn conflict_status(conflicts: &[Conflict]) -> Status {
     for (manager, set) in conflicts {
         let shown = manager.shown();
         lines.push(format!("conflicts with {shown}:"));
-        for path in set.paths() {
-            count += 1;
+        count += set.count();
+        for path in set.paths(CONFLICTS_SHOWN_MAX - causes.len()) {
             lines.push(format!("- {path}"));
             causes.push(json!({
                 "reason": "FieldManagerConflict",

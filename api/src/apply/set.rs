@@ -145,17 +145,27 @@ impl FieldSet {
         self
     }
 
-    /// Every path, in order.
-    pub fn paths(&self) -> Vec<String> {
+    /// The first `limit` paths, in order.
+    pub fn paths(&self, limit: usize) -> Vec<String> {
         let mut out = Vec::new();
-        self.collect("", &mut out);
+        self.collect("", limit, &mut out);
         out
     }
 
-    fn collect(&self, prefix: &str, out: &mut Vec<String>) {
-        let path = |branch: &Branch| format!("{prefix}{}", branch.element);
-        out.extend(self.0.iter().filter(|branch| branch.is_member).map(path));
-        self.0.iter().for_each(|branch| branch.below.collect(&path(branch), out));
+    /// The number of paths.
+    pub fn count(&self) -> usize {
+        self.0.iter().map(|branch| usize::from(branch.is_member) + branch.below.count()).sum()
+    }
+
+    fn collect(&self, prefix: &str, limit: usize, out: &mut Vec<String>) {
+        let path = |branch: &Branch| format!("{prefix}{:.512}", branch.element.to_string());
+        let room = limit.saturating_sub(out.len());
+        out.extend(self.0.iter().filter(|branch| branch.is_member).take(room).map(path));
+        for branch in self.0.iter().filter(|branch| !branch.below.is_empty()) {
+            if out.len() < limit {
+                branch.below.collect(&path(branch), limit, out);
+            }
+        }
     }
 }
 
@@ -187,6 +197,6 @@ mod tests {
         assert_eq!(a.clone().difference(&b).to_fields_v1(), json!({"f:x": {}, "f:z": {}}));
         assert_eq!(a.intersection(&b), b);
         assert_eq!(b.union(a.clone()), a);
-        assert_eq!(a.paths(), [".x", ".z", ".x.y"]);
+        assert_eq!(a.paths(3), [".x", ".z", ".x.y"]);
     }
 }

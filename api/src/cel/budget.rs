@@ -18,6 +18,9 @@ pub(crate) const UNITS: i64 = 10_000_000;
 /// What a single expression may cost, as upstream (`PerCallLimit`).
 const CALL_UNITS: i64 = 1_000_000;
 
+/// How deep a value may be nested: an object, and as much again around it.
+const DEPTH_MAX: usize = 2 * crate::size::DEPTH_MAX;
+
 /// What it costs to look through the roles of a cluster.
 const RULING_UNITS: u64 = 5_000;
 
@@ -154,20 +157,29 @@ fn units(value: &dyn Val) -> u64 {
 
 /// How many places there are in a value; ten characters are one more.
 pub(super) fn weight(value: &dyn Val) -> u64 {
+    weight_at(value, 0)
+}
+
+/// Every new list, map and object is weighed, so one that is nested past [`DEPTH_MAX`] exhausts the budget before it can overflow the stack.
+fn weight_at(value: &dyn Val, depth: usize) -> u64 {
+    if depth > DEPTH_MAX {
+        return UNITS.unsigned_abs();
+    }
+    let inner = |value: &dyn Val| weight_at(value, depth + 1);
     if let Some(text) = value.downcast_ref::<CelString<'_>>() {
         return 1 + text.inner().len() as u64 / 10;
     }
     if let Some(items) = value.downcast_ref::<CelList<'_>>() {
-        return 1 + items.inner().iter().map(|item| weight(&**item)).sum::<u64>();
+        return 1 + items.inner().iter().map(|item| inner(&**item)).sum::<u64>();
     }
     if let Some(members) = value.downcast_ref::<CelMap<'_>>() {
-        return 1 + members.inner().iter().map(|(key, member)| weight(key.inner()) + weight(&**member)).sum::<u64>();
+        return 1 + members.inner().iter().map(|(key, member)| inner(key.inner()) + inner(&**member)).sum::<u64>();
     }
     if let Some(bytes) = value.downcast_ref::<CelBytes<'_>>() {
         return 1 + bytes.inner().len() as u64 / 10;
     }
     if let Some(object) = value.downcast_ref::<CelStruct<'_>>() {
-        return 1 + object.field_values().values().map(|field| weight(&**field)).sum::<u64>();
+        return 1 + object.field_values().values().map(|field| inner(&**field)).sum::<u64>();
     }
-    value.downcast_ref::<CelOptional<'_>>().and_then(CelOptional::option).map_or(1, weight)
+    value.downcast_ref::<CelOptional<'_>>().and_then(CelOptional::option).map_or(1, inner)
 }

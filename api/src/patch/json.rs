@@ -2,6 +2,7 @@
 //! adds it, a path is read from its first slash on, `""` is the whole document.
 
 use super::{cannot_be_carried_out, kind_of, undecodable_body};
+use crate::size::{DEPTH_MAX, Size, TooLarge};
 use crate::status::Status;
 use serde_json::{Map, Value};
 
@@ -10,6 +11,9 @@ const OPERATIONS_MAX: usize = 10_000;
 
 /// How much copies may add, all together; as upstream.
 const COPIED_BYTES_MAX: usize = 3 * 1024 * 1024;
+
+/// How many list items and object members the insertions and removals of one patch may shift.
+const SHIFTS_MAX: usize = 20_000_000;
 
 /// Carries out `patch` (the request's body) on `doc`.
 pub fn json_patch(doc: &Value, patch: &[u8]) -> Result<Value, Status> {
@@ -34,19 +38,9 @@ pub fn json_patch_told(doc: &Value, patch: &[u8]) -> Result<Result<Value, String
         return Err(Status::too_large(&detail));
     }
     let mut doc = doc.clone();
-    let mut copied = 0_usize;
+    let mut cost = Cost::default();
     for operation in &operations {
-        // A copy of a copy doubles: some dozens of operations would fill any memory.
-        if operation.get("op").and_then(Value::as_str) == Some("copy")
-            && let Some(from) = operation.get("from").and_then(Value::as_str).and_then(|from| find(&doc, from))
-        {
-            copied = copied.saturating_add(size_up_to(from, COPIED_BYTES_MAX));
-            if copied > COPIED_BYTES_MAX {
-                let detail =
-                    format!("the copies of a JSON patch may add up to {COPIED_BYTES_MAX} bytes, and these add more");
-                return Err(Status::too_large(&detail));
-            }
-        }
+        cost.charge(&doc, operation)?;
         if carry_out(&mut doc, operation).is_none() {
             return Ok(Err(misfit(&doc, operation)));
         }
@@ -81,27 +75,51 @@ fn misfit(doc: &Value, operation: &Value) -> String {
     }
 }
 
-/// About how long a value is as JSON; counting ends soon after `enough`.
-fn size_up_to(value: &Value, enough: usize) -> usize {
-    let mut size = 2_usize;
-    let mut left = vec![value];
-    while let Some(value) = left.pop()
-        && size <= enough
-    {
-        size = size.saturating_add(match value {
-            Value::String(text) => text.len() + 3,
-            Value::Array(items) => {
-                left.extend(items);
-                2 + items.len()
+/// What the operations so far have cost. It is charged before each operation, because a check of the result comes too late: copies of copies
+/// double the document, and moves nest it until dropping it overflows the stack.
+#[derive(Default)]
+struct Cost {
+    copied_bytes: usize,
+    shifts: usize,
+}
+
+impl Cost {
+    fn charge(&mut self, doc: &Value, operation: &Value) -> Result<(), Status> {
+        let text = |key: &str| operation.get(key).and_then(Value::as_str).unwrap_or_default();
+        let (op, path, from) = (text("op"), text("path"), text("from"));
+        let levels = |pointer: &str| pointer.matches('/').count();
+        let placed = match op {
+            "add" | "replace" => operation.get("value").map(Size::of),
+            // A move to a deeper place has to be measured, which takes as long as a copy.
+            "copy" | "move" if op == "copy" || levels(path) > levels(from) => {
+                find(doc, from).map(Size::of).inspect(|size| self.copied_bytes += size.bytes)
             }
-            Value::Object(map) => {
-                left.extend(map.values());
-                2 + map.keys().map(|key| key.len() + 4).sum::<usize>()
-            }
-            _ => 8,
-        });
+            _ => None,
+        };
+        if placed.is_some_and(|size| levels(path) + size.depth > DEPTH_MAX) {
+            return Err(TooLarge::Depth.into());
+        }
+        if self.copied_bytes > COPIED_BYTES_MAX {
+            let detail =
+                format!("the copies of a JSON patch may add up to {COPIED_BYTES_MAX} bytes, and these add more");
+            return Err(Status::too_large(&detail));
+        }
+        let shifted = |pointer: &str, removes: bool| match parent(doc, pointer) {
+            Some(Value::Array(items)) if !pointer.ends_with("/-") => items.len(),
+            Some(Value::Object(members)) if removes => members.len(),
+            _ => 0,
+        };
+        self.shifts += match op {
+            "add" | "copy" => shifted(path, false),
+            "remove" => shifted(path, true),
+            "move" => shifted(from, true) + shifted(path, false),
+            _ => 0,
+        };
+        if self.shifts > SHIFTS_MAX {
+            return Err(Status::too_large("the JSON patch edits large lists or maps too often; replace them whole"));
+        }
+        Ok(())
     }
-    size
 }
 
 /// None when the operation does not fit the document.
@@ -260,6 +278,36 @@ mod tests {
         assert_eq!((refused.code(), refused.reason.as_str()), (413, "RequestEntityTooLarge"));
         let few = json!([{"op": "copy", "from": "/data", "path": "/more"}]);
         assert!(json_patch(&doc, few.to_string().as_bytes()).is_ok());
+    }
+
+    #[test]
+    fn no_operation_nests_past_the_limit() {
+        let code = |operations: Vec<Value>| {
+            let patched = json_patch(&json!({"a": {}}), json!(operations).to_string().as_bytes());
+            patched.map_or_else(|status| status.code(), |_| 200)
+        };
+        let wrap = |op: &str| {
+            [
+                json!({"op": "add", "path": "/b", "value": {}}),
+                json!({"op": op, "from": "/a", "path": "/b/a"}),
+                json!({"op": "move", "from": "/b", "path": "/a"}),
+            ]
+        };
+        let append = |op: &str, n: usize| json!({"op": op, "path": "/a".repeat(n + 2), "value": {}});
+        for (rounds, expect) in [(DEPTH_MAX - 2, 200), (DEPTH_MAX - 1, 413)] {
+            for op in ["move", "copy"] {
+                assert_eq!(code((0..rounds).flat_map(|_| wrap(op)).collect()), expect, "{op} {rounds}");
+            }
+            for op in ["add", "replace"] {
+                assert_eq!(code((0..rounds).map(|n| append(op, n)).collect()), expect, "{op} {rounds}");
+            }
+        }
+    }
+
+    #[test]
+    fn insertions_into_a_huge_list_are_bounded() {
+        let patch = json!(vec![json!({"op": "add", "path": "/0", "value": 1}); OPERATIONS_MAX]).to_string();
+        assert_eq!(json_patch(&json!(vec![0; 200_000]), patch.as_bytes()).unwrap_err().code(), 413);
     }
 
     #[test]

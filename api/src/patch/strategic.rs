@@ -15,6 +15,9 @@ const RETAIN_KEYS: &str = "$retainKeys";
 const SET_ORDER: &str = "$setElementOrder/";
 const DELETE_FROM: &str = "$deleteFromPrimitiveList/";
 
+/// How often one list of a patch may repeat a merge key. Each repetition merges the lists inside that item again.
+const REPEATS_MAX: usize = 32;
+
 /// What is known about the members of a map: a type's fields, one shape for all, or nothing.
 #[derive(Clone, Copy)]
 enum Known<'a> {
@@ -189,7 +192,7 @@ fn merge_list(have: &[Value], want: &[Value], shape: Option<&Shape>) -> Result<V
                 return Ok(plain_items(want));
             };
             let mut merged = rest;
-            let mut named = Vec::new();
+            let (mut named, mut repeats) = (Vec::new(), HashMap::new());
             let place = |(at, item): (usize, &Value)| Some((item.get(key.as_ref())?.clone(), at));
             let mut places: HashMap<Value, usize> = merged.iter().enumerate().rev().filter_map(place).collect();
             for part in want.iter().filter(|i| i.get(DIRECTIVE).is_none()) {
@@ -197,6 +200,10 @@ fn merge_list(have: &[Value], want: &[Value], shape: Option<&Shape>) -> Result<V
                 let id = key_of(part, key)?;
                 named.push(id.clone());
                 let at = *places.entry(id).or_insert(merged.len());
+                if *repeats.entry(at).and_modify(|count| *count += 1).or_insert(1) > REPEATS_MAX {
+                    let detail = format!("a list in the patch has more than {REPEATS_MAX} items with the same {key}");
+                    return Err(Status::too_large(&detail));
+                }
                 match merged.get_mut(at) {
                     Some(Value::Object(found)) => merge_known(found, part_map, Known::of(Some(item)))?,
                     _ => merged.extend(without_directives(part)),

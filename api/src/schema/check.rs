@@ -70,9 +70,10 @@ impl fmt::Display for Trail<'_> {
         if let Some(parent) = self.parent {
             parent.fmt(f)?;
         }
+        // A key may be megabytes long, and appears in the error of each field below it.
         match self.step {
-            Step::Key(key) if self.parent.is_some() => write!(f, ".{key}"),
-            Step::Key(key) => f.write_str(key),
+            Step::Key(key) if self.parent.is_some() => write!(f, ".{key:.512}"),
+            Step::Key(key) => write!(f, "{key:.512}"),
             Step::Index(index) => write!(f, "[{index}]"),
         }
     }

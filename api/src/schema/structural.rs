@@ -6,6 +6,7 @@
 //! Source: Kubernetes documentation, "Extend the Kubernetes API with CustomResourceDefinitions", on structural schemas, pruning and defaulting.
 
 use super::{Absent, Field, ListMerge, ListOwnership, ListShape, MapShape, Schema, Shape, TypeDef, TypeRef};
+use crate::size::Size;
 use serde_json::{Map, Value};
 use std::sync::Arc;
 
@@ -49,9 +50,11 @@ impl TypeDef {
     }
 
     /// Puts the defaults of a schema where nothing is. Where null is no value, it counts as nothing. Applying it twice changes nothing.
+    ///
+    /// It stops once the defaults alone make the object [too large](crate::size) to be written.
     pub fn fill(&self, object: &mut Value) {
         if let Some(map) = object.as_object_mut() {
-            fill_object(self, map);
+            fill_object(self, map, &mut Size::default());
         }
     }
 }
@@ -65,30 +68,37 @@ fn identify(def: &mut TypeDef) {
     def.fields.splice(0..0, own.map(|(name, shape)| field(name.to_string(), shape, absent())));
 }
 
-fn fill_object(def: &TypeDef, map: &mut Map<String, Value>) {
+fn fill_object(def: &TypeDef, map: &mut Map<String, Value>, added: &mut Size) {
     for field in &def.fields {
         let Absent::Kept { default, nullable } = &field.absent else { continue };
         let name = field.name.as_ref();
         match (map.get(name), default) {
             (Some(Value::Null), _) if *nullable => {}
-            (None | Some(Value::Null), Some(default)) => drop(map.insert(name.to_string(), default.clone())),
+            (None | Some(Value::Null), Some(_)) if added.is_too_large() => return,
+            (None | Some(Value::Null), Some(default)) => {
+                added.add(Size::of(default));
+                added.bytes += name.len();
+                map.insert(name.to_string(), default.clone());
+            }
             (Some(Value::Null), None) => drop(map.shift_remove(name)),
             _ => {}
         }
         if let Some(value) = map.get_mut(name) {
-            fill_value(&field.shape, value);
+            fill_value(&field.shape, value, added);
         }
     }
 }
 
-fn fill_value(shape: &Shape, value: &mut Value) {
+fn fill_value(shape: &Shape, value: &mut Value, added: &mut Size) {
     match (shape, value) {
         // Types with names are built in, and have rules in the place of defaults.
-        (Shape::Object(TypeRef::Inline(def)), Value::Object(map)) => fill_object(def, map),
-        (Shape::List(list), Value::Array(items)) => items.iter_mut().for_each(|item| fill_value(&list.item, item)),
+        (Shape::Object(TypeRef::Inline(def)), Value::Object(map)) => fill_object(def, map, added),
+        (Shape::List(list), Value::Array(items)) => {
+            items.iter_mut().for_each(|item| fill_value(&list.item, item, added))
+        }
         (Shape::Map(map), Value::Object(members)) => {
             members.retain(|_, member| !(map.drops_null && member.is_null()));
-            members.values_mut().for_each(|v| fill_value(&map.value, v));
+            members.values_mut().for_each(|v| fill_value(&map.value, v, added));
         }
         // A number is told as short as it can be: 2.0 is 2.
         (Shape::Int32 | Shape::Int64 | Shape::Number, number @ Value::Number(_)) => {

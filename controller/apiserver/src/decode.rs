@@ -35,7 +35,7 @@ use serde_json::Value;
 use skiff_api::kinds::Registry;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
-use skiff_api::{Kind, meta};
+use skiff_api::{Kind, meta, size};
 
 pub use text::{Document, json, yaml, yaml_problem};
 
@@ -109,6 +109,10 @@ pub fn object_of(call: &mut Call, kind: &Kind) -> Result<Value, Status> {
     };
     let inside = matches!(call.body, Body::Value(_));
     let mut value = document.value;
+    // Before defaulting multiplies it. The other limits are checked in admission, which knows the old object.
+    if size::Size::of(&value).list_objects > size::LIST_OBJECTS_MAX {
+        return Err(size::TooLarge::ListObjects.into());
+    }
     check_type(&mut value, kind, &call.kinds, &call.body, inside)?;
     let is_yaml = matches!(&call.body, Body::Raw { media, .. } if media == "application/yaml");
     let mut problems = document.duplicates;

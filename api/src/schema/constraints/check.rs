@@ -8,6 +8,8 @@ use std::collections::HashSet;
 
 /// Places that are looked at in one object. Compositions in compositions multiply them: a small schema can ask for more than a lifetime.
 const STEPS_MAX: u32 = 1_000_000;
+/// The walk ends after this many errors.
+const ERRORS_MAX: usize = 1000;
 
 /// What was found, in the order in which it is told: by the schema, of embedded objects, of lists.
 #[derive(Default)]
@@ -55,6 +57,9 @@ impl Constraints {
 impl Walk {
     fn value(&mut self, want: &Constraints, value: &Value, old: Option<&Value>, at: Place<'_>) {
         self.steps += 1;
+        if self.found.schema.len() > ERRORS_MAX {
+            return;
+        }
         if self.steps >= STEPS_MAX || value.is_null() && want.nullable || old == Some(value) {
             return;
         }

@@ -5,6 +5,8 @@ use crate::state::State;
 use crate::storage::keys;
 use serde_json::Value;
 use skiff_api::admission::limits;
+use skiff_api::meta;
+use skiff_api::size::{self, Size, TooLarge};
 use skiff_api::status::{Status, aggregate};
 
 async fn ranges(state: &State, namespace: &str) -> Result<Vec<Value>, Status> {
@@ -26,7 +28,14 @@ fn concerns(admission: &Admission<'_>) -> bool {
 pub async fn fill(admission: &Admission<'_>, object: &mut Value) -> Result<(), Status> {
     // A resize says all that it means.
     if concerns(admission) && admission.call.kind.is("", "Pod") && admission.operation == Operation::Create {
+        let containers: usize =
+            ["containers", "initContainers"].iter().map(|list| meta::list_at(object, &["spec", list]).len()).sum();
+        let mut added = 0;
         for range in ranges(admission.state, admission.call.namespace()).await? {
+            added += containers * Size::of(&range["spec"]).bytes;
+            if added > size::BYTES_MAX {
+                return Err(TooLarge::Bytes.into());
+            }
             limits::fill(object, &range);
         }
     }
@@ -39,7 +48,7 @@ pub async fn check(admission: &Admission<'_>, object: &Value) -> Result<(), Stat
     }
     for range in ranges(admission.state, admission.call.namespace()).await? {
         if let Some(all) = aggregate(limits::violations(object, &range).into_iter()) {
-            return Err(admission.forbidden(skiff_api::meta::name(object), &all));
+            return Err(admission.forbidden(meta::name(object), &all));
         }
     }
     Ok(())

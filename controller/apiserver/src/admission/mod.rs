@@ -11,6 +11,7 @@ mod namespace;
 pub mod node;
 mod optional;
 mod pod;
+mod pod_secrets;
 mod pod_security;
 pub mod policy;
 pub mod quota;
@@ -144,9 +145,11 @@ impl Admission<'_> {
 
     /// Refuses what may not be. For deletions `object` is null.
     pub async fn validate(&mut self, object: &Value) -> Result<(), Status> {
+        skiff_api::size::check(object, self.old)?;
         namespace::refuse_immortal(self)?;
         node::restrict(self, object).await?;
         limits::check(self, object).await?;
+        pod_secrets::check(self, object).await?;
         pod_security::check(self, object).await?;
         optional::check(self, object)?;
         classes::one_default_priority(self, object).await?;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use skiff_api::custom::{Conversion, conversion_failed};
 use skiff_api::status::Status;
-use skiff_api::{Kind, meta};
+use skiff_api::{Kind, meta, size};
 use std::time::Instant;
 
 /// How long an answer is waited for, as upstream.
@@ -80,6 +80,7 @@ pub async fn to_store(state: &State, kind: &Kind, object: &Value) -> Result<Byte
             converted["apiVersion"] = json!(kind.api_version());
             converted["kind"] = json!(kind.kind);
             converted = ask(state, conversion, stored_as, &[converted]).await?.pop().unwrap_or_default();
+            size::check(&converted, Some(object))?;
         }
         // The versions have the same fields, but for those that one of them does not know.
         None => {

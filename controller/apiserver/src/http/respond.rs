@@ -100,8 +100,8 @@ fn not_a_list(kind: &Kind, is_list: bool) -> Status {
 pub fn document(code: u16, json: Vec<u8>, wanted: Wanted) -> Response {
     match wanted.format {
         Format::Json if wanted.pretty => {
-            let value: Value = serde_json::from_slice(&json).unwrap_or_default();
-            let mut text = serde_json::to_vec_pretty(&value).unwrap_or(json);
+            let pretty = serde_json::from_slice::<Value>(&json).and_then(|value| serde_json::to_vec_pretty(&value));
+            let mut text = pretty.unwrap_or(json);
             text.push(b'\n');
             response(code, "application/json", text)
         }
@@ -110,7 +110,7 @@ pub fn document(code: u16, json: Vec<u8>, wanted: Wanted) -> Response {
             text.push(b'\n');
             response(code, "application/json", text)
         }
-        Format::Yaml => response(code, "application/yaml", yaml(&json).into_bytes()),
+        Format::Yaml => response(code, "application/yaml", yaml(json)),
         Format::Protobuf => match protobuf::document(&json) {
             Some(document) => response(code, protobuf::MEDIA, document),
             None => response(code, "application/json", json),
@@ -118,12 +118,12 @@ pub fn document(code: u16, json: Vec<u8>, wanted: Wanted) -> Response {
     }
 }
 
-/// YAML with sorted keys, as Kubernetes writes it.
-fn yaml(json: &[u8]) -> String {
-    let value: Value = serde_json::from_slice(json).unwrap_or_default();
+/// YAML with sorted keys, as Kubernetes writes it. A document that is too deep to parse stays JSON, which is YAML too.
+fn yaml(json: Vec<u8>) -> Vec<u8> {
+    let Ok(value) = serde_json::from_slice::<Value>(&json) else { return json };
     let mut out = String::new();
     super::yaml::write(&value, &mut out);
-    out
+    out.into_bytes()
 }
 
 pub fn response(code: u16, content_type: &'static str, body: impl Into<Body>) -> Response {

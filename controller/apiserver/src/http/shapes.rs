@@ -44,7 +44,7 @@ pub fn list_metadata(list: &List) -> Value {
 
 /// An object with nothing but its metadata.
 pub fn partial(object: &Stored, beta: bool) -> Value {
-    let mut metadata = peek(&object.bytes, &["metadata"]).unwrap_or_else(|| json!({}));
+    let mut metadata = peek(&object.bytes, &["metadata"]).unwrap_or_else(|| object.decode()["metadata"].take());
     if let (Some(map), true) = (metadata.as_object_mut(), object.revision != 0) {
         map.insert("resourceVersion".into(), json!(object.revision.to_string()));
     }

@@ -53,9 +53,12 @@ impl Stored {
         Bytes::from(out)
     }
 
-    /// The object, with its resourceVersion.
+    /// The object, with its resourceVersion. Bytes that are not JSON are logged, and decode to an object with empty metadata.
     pub fn decode(&self) -> Value {
-        let mut value: Value = serde_json::from_slice(&self.bytes).unwrap_or_default();
+        let mut value: Value = skiff_api::size::parse_stored(&self.bytes).unwrap_or_else(|error| {
+            tracing::error!(revision = self.revision, %error, "a stored object is not valid JSON");
+            serde_json::json!({"metadata": {}})
+        });
         if self.revision != 0
             && let Some(metadata) = value.get_mut("metadata").and_then(Value::as_object_mut)
         {

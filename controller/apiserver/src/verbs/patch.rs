@@ -12,7 +12,7 @@ use serde_json::Value;
 use skiff_api::schema::TypeDef;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
-use skiff_api::{Kind, apply, defaults, meta, patch};
+use skiff_api::{Kind, apply, defaults, meta, patch, size};
 
 /// Media types of patches.
 pub const JSON: &str = "application/json-patch+json";
@@ -118,6 +118,7 @@ pub async fn patch(state: &State, call: &mut Call) -> Result<Answer, Status> {
 /// Checks and completes what a patch made, as if it had been sent whole.
 fn take_patched(call: &mut Call, kind: &Kind, old: &Value, document: &Document) -> Result<Value, Status> {
     let mut patched = document.patched(kind, old)?;
+    size::check(&patched, Some(old))?;
     let refuse = |why: String| {
         let text = match document {
             Document::Strategic(value) => go_map(value),
@@ -163,6 +164,7 @@ fn go_map(value: &Value) -> String {
 /// Server-side apply: creates the object when it is not there.
 async fn apply_configuration(state: &State, call: &mut Call, mut applied: Value) -> Result<Answer, Status> {
     let kind = call.kind.clone();
+    size::check(&applied, None)?;
     check_applied(call, &kind, &applied)?;
     let Some(schema) = kind.schema() else {
         return Err(Status::internal_error(format!("{} has no schema to apply by", kind.kind)));

@@ -109,7 +109,7 @@ pub async fn change(
 /// Whether two encodings say the same; the order of keys does not count.
 fn is_same(a: &[u8], b: &[u8]) -> bool {
     let value = |bytes| serde_json::from_slice::<Value>(bytes).ok();
-    a == b || a.len() == b.len() && value(a) == value(b)
+    a == b || a.len() == b.len() && value(a).is_some_and(|a| Some(a) == value(b))
 }
 
 /// What a client says of the object that it means must be true of the one that is there.

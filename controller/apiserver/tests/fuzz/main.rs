@@ -4,44 +4,27 @@
 //! It runs for `SKIFF_FUZZ_SECONDS` (3 by default) from `SKIFF_FUZZ_SEED` on. For an hour:
 //! `SKIFF_FUZZ_SECONDS=3600 cargo test --release -p skiff-apiserver --test fuzz -- --nocapture`. What it finds is mended, and becomes a row of a table beside the code.
 
+mod growth;
 mod languages;
+mod memory;
 mod objects;
 mod random;
+mod server;
 
-use axum::body::Body;
-use http::Request;
-use http_body_util::BodyExt as _;
 use random::Random;
 use serde_json::{Value, json};
+use server::{Asked, ask, setting, start};
 use skiff_api::expression::{Expression, Gives, Over};
 use skiff_api::kinds::Registry;
 use skiff_api::{Kind, kinds};
-use skiff_apiserver::node::NoNodes;
-use skiff_apiserver::{ApiServer, Config, TokenSigner, UserInfo};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long one request may take on a busy machine.
-const REQUEST_MAX: Duration = Duration::from_secs(30);
 /// What the process may grow by in the second half of a run.
 const GROWTH_MAX_BYTES: u64 = 256 << 20;
 /// Old versions are forgotten after so many requests, as in a cluster after some minutes.
 const COMPACT_EVERY: u64 = 2000;
-
-#[derive(Clone, Debug)]
-struct Asked {
-    method: &'static str,
-    path: String,
-    media: &'static str,
-    accept: &'static str,
-    body: Vec<u8>,
-}
-
-/// A few refusals have the code 500 and no reason, as upstream's: they are meant, and clients know their words (`Status::generic`).
-fn is_meant(status: &Value) -> bool {
-    status["reason"].is_null() && !status["message"].is_null()
-}
 
 /// What a part of a URL can hold: the URL as a whole must stay below 64 KiB.
 const PART_MAX_BYTES: usize = 4000;
@@ -156,69 +139,15 @@ fn asked(random: &mut Random, served: &Registry) -> Asked {
     Asked { method, path, media, accept: ACCEPTED[random.below(ACCEPTED.len())], body }
 }
 
-async fn ask(server: &ApiServer, asked: &Asked) -> Result<(u16, String), String> {
-    let request = Request::builder().method(asked.method).uri(&asked.path).header("content-type", asked.media);
-    let request = request.header("accept", asked.accept);
-    let request = request.body(Body::from(asked.body.clone())).map_err(|error| error.to_string())?;
-    let server = server.clone();
-    // In a task of its own, so that a panic is told with what was asked.
-    let answered = tokio::spawn(async move {
-        let response = server.handle(request, Some(&UserInfo::apiserver()), "localhost").await;
-        let code = response.status().as_u16();
-        let bytes = response.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-        (code, bytes)
-    });
-    match tokio::time::timeout(REQUEST_MAX, answered).await {
-        Err(_) => Err(format!("no answer within {REQUEST_MAX:?}")),
-        Ok(Err(panic)) => Err(panic.to_string()),
-        Ok(Ok((code, bytes))) => {
-            let status: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-            let message = status["message"].as_str().unwrap_or_default().to_owned();
-            // A refusal in protobuf is not read here: the same ones come in JSON, too.
-            if code == 500 && !bytes.starts_with(b"k8s\0") && !is_meant(&status) {
-                Err(format!("500: {message}"))
-            } else {
-                Ok((code, message))
-            }
-        }
-    }
-}
-
 fn memory_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     text.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0) * 4096
 }
 
-fn setting(name: &str, otherwise: u64) -> u64 {
-    std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(otherwise)
-}
-
-async fn start() -> ApiServer {
-    let mut config = Config::new(Arc::new(TokenSigner::generate("https://kubernetes.default.svc")));
-    config.controllers = false;
-    let server = ApiServer::new(config, skiff_store::Store::in_memory().await, Arc::new(NoNodes)).expect("a server");
-    server.ready().await;
-    let admin = server.client(UserInfo::apiserver());
-    let accounts = kinds::by_resource("", "v1", "serviceaccounts").expect("a kind");
-    admin.create(&accounts, "default", json!({"metadata": {"name": "default"}})).await.expect("an account");
-    let definitions = kinds::by_resource("apiextensions.k8s.io", "v1", "customresourcedefinitions").expect("a kind");
-    let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
-    let mut first = languages::definition(&mut Random(1));
-    first["spec"]["versions"] =
-        json!([{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}]);
-    admin.create(&definitions, "", first).await.expect("a definition");
-    // A policy that hinders nobody: what it says is only told.
-    let spec = json!({"policyName": "fuzz", "validationActions": ["Audit", "Warn"]});
-    let binding = json!({"metadata": {"name": "fuzz"}, "spec": spec});
-    let bindings = kinds::by_resource("admissionregistration.k8s.io", "v1", "validatingadmissionpolicybindings");
-    admin.create(&bindings.expect("a kind"), "", binding).await.expect("a binding");
-    server
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_that_is_sent_breaks_the_server() {
     let (seed, seconds) = (setting("SKIFF_FUZZ_SEED", 1), setting("SKIFF_FUZZ_SECONDS", 3));
-    let server = start().await;
+    let (_alone, server) = (memory::MEASURING.lock().await, start().await);
     let (began, until) = (Instant::now(), Duration::from_secs(seconds));
     let (mut codes, mut faults, mut half) = (BTreeMap::new(), BTreeMap::new(), None);
     let (mut number, mut slowest) = (0, (Duration::ZERO, String::new()));

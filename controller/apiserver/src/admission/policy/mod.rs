@@ -77,6 +77,7 @@ async fn change(state: &State, write: &Write, case: &Case<'_, Mutating>, object:
     let mut shown = shown::between(state, object, &write.kind, &case.shown).await?;
     let before = shown.clone();
     let complete = |changed: &mut Value| {
+        skiff_api::size::check(changed, Some(&before)).map_err(|limit| limit.to_string())?;
         let mut problems = Vec::new();
         crate::decode::clean(changed, &case.shown, &mut problems)?;
         if let Some(first) = problems.first() {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use skiff_api::admission::review;
 use skiff_api::admission::webhook::{Rounds, Webhook};
 use skiff_api::status::Status;
-use skiff_api::{Kind, defaults, patch};
+use skiff_api::{Kind, defaults, patch, size};
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -91,6 +91,7 @@ fn patched(
     if !changed.is_object() {
         return Err(refuse("it leaves no object".into()));
     }
+    size::check(&changed, Some(shown)).map_err(|limit| refuse(limit.to_string()))?;
     if let Some(kind) = subject.read_as(kind) {
         // What the kind does not have is dropped without a word, as from any older client.
         decode::clean(&mut changed, &kind, &mut Vec::new()).map_err(refuse)?;
