@@ -12,6 +12,14 @@ use std::sync::Arc;
 
 /// Pods made or removed in one plan; the rest follows once these are seen.
 pub const BURST: usize = 500;
+/// The templates that one plan copies, as JSON.
+const BURST_BYTES_MAX: usize = 4 << 20;
+
+/// How many pods one plan may create from this template: fewer than [`BURST`] if it is large, because the plan holds them all.
+pub fn create_burst(template: &impl serde::Serialize) -> usize {
+    let bytes = serde_json::to_vec(template).map_or(0, |json| json.len());
+    (BURST_BYTES_MAX / bytes.max(1)).clamp(1, BURST)
+}
 
 /// A kind whose objects own pods. All of them are served as `v1`.
 #[derive(Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ mod tests;
 
 use crate::action::{Action, Context, Plan};
 use crate::owned::{self, matches};
-use crate::parent::{BURST, Parent, Workload};
+use crate::parent::{Parent, Workload, create_burst};
 use crate::revisions::Revisions;
 use crate::{Controller, Reads, refusal};
 use fit::Demand;
@@ -121,7 +121,7 @@ impl<'a> Fleet<'a> {
 
     /// Each node gets its pod, and no other keeps one.
     fn man(&self, c: &Context<'_>, plan: &mut Plan) {
-        let mut room = BURST;
+        let mut room = create_burst(&self.spec.template);
         for post in &self.posts {
             if room == 0 {
                 return;

@@ -5,7 +5,7 @@ use super::indexes::Indexes;
 use super::{TRACKING, Work, index_of};
 use crate::action::{Action, Context, Plan};
 use crate::clock::after;
-use crate::parent::BURST;
+use crate::parent::{BURST, create_burst};
 use crate::pods;
 use crate::replicaset::rank;
 use jiff::{SignedDuration, Timestamp};
@@ -85,10 +85,11 @@ impl Work<'_> {
         }
         let ending = self.pods.iter().filter(|pod| is_ending(pod)).count();
         let ending = if self.waits_for_ends() { count(ending) } else { 0 };
-        let missing = wanted.saturating_sub(running).saturating_sub(ending).clamp(0, count(BURST));
-        if missing == 0 {
+        let missing = wanted.saturating_sub(running).saturating_sub(ending);
+        if missing <= 0 {
             return running;
         }
+        let missing = missing.min(count(create_burst(&self.spec.template)));
         if self.spec.backoff_limit_per_index.is_some() {
             self.create_by_index(c, tally, missing, plan);
         } else if let Some(at) = after_failures(&self.pods).filter(|at| *at > c.now) {

@@ -9,7 +9,7 @@ mod tests;
 
 use crate::action::{Action, Context, Plan, value};
 use crate::owned::matches;
-use crate::parent::{BURST, Parent, Workload};
+use crate::parent::{BURST, Parent, Workload, create_burst};
 use crate::{Controller, Reads, backoff, pods, refusal};
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
 use rank::related_per_node;
@@ -125,7 +125,7 @@ impl Crew<'_> {
         let waits: Vec<_> = ended.iter().filter_map(|pod| backoff::waits_until(pod, c.now)).collect();
         waits.iter().for_each(|until| plan.again(*until));
         let mut failures = backoff::open(ended, active, c.now).into_iter();
-        for _ in 0..missing.saturating_sub(waits.len()).min(BURST) {
+        for _ in 0..missing.saturating_sub(waits.len()).min(create_burst(template)) {
             let mut pod = self.parent.pod(template);
             backoff::note(&mut pod, failures.next().unwrap_or(0));
             self.parent.create(pod, plan);

@@ -96,6 +96,9 @@ fn as_many_pods_as_are_asked_for() {
 fn no_more_than_a_burst_at_once() {
     let world = World::of([set(2000, json!({}))]);
     assert_eq!(world.plan(&ReplicaSets, "d/s").actions.len(), BURST);
+    let large = json!({"spec": {"containers": [{"name": "c", "args": ["x".repeat(1 << 20)]}]}});
+    let world = World::of([set(2000, json!({"spec": {"template": large}}))]);
+    assert_eq!(world.plan(&ReplicaSets, "d/s").actions.len(), 3, "a large template is copied less often");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::{Crew, REVISION, absence, claims};
 use crate::action::{Context, Plan};
-use crate::parent::{BURST, delete};
+use crate::parent::{BURST, create_burst, delete};
 use crate::{backoff, pods};
 use skiff_api::bug;
 use skiff_view::Pod;
@@ -47,9 +47,14 @@ impl Crew<'_> {
     /// Every wanted number gets its pod. False: something is to be waited for.
     fn fill(&self, c: &Context<'_>, plan: &mut Plan) -> bool {
         let (mut is_whole, mut made) = (true, 0);
+        let burst = std::cell::LazyCell::new(|| create_burst(self.spec));
         for number in self.wanted.clone() {
+            // Each pod may lack thousands of claims.
+            if plan.actions.len() > 10 * BURST {
+                return false;
+            }
             let goes_on = match self.pods.get(&number) {
-                None if made == BURST => return false,
+                None if made == *burst => return false,
                 None => {
                     if claims::provide(c.view, self, number, plan) {
                         self.create(number, 0, plan);
