@@ -125,7 +125,7 @@ impl Kubelet {
     fn routes(&self) -> Router {
         Router::new()
             .route("/healthz", get(async || "ok"))
-            .route("/healthz/{check}", get(async || "ok"))
+            .route("/healthz/ping", get(async || "ok"))
             .route("/pods", get(pods))
             .route("/pods/", get(pods))
             .route("/configz", get(async |State(kubelet): State<Kubelet>| Json(kubelet.0.settings.clone())))
@@ -282,6 +282,7 @@ mod tests {
             assert!(found == code && text.contains(part), "{path}: {found} {text}");
         };
         check("/healthz", 200, "ok").await;
+        check("/healthz/syncloop", 404, "").await;
         check("/pods", 200, "\"kind\":\"PodList\"").await;
         check("/configz", 200, "kubeletconfig").await;
         check("/metrics", 200, "kubelet_node_name{node=\"n1\"} 1").await;
