@@ -25,7 +25,7 @@ impl Work<'_> {
             failed: some(tally.failed),
             failed_indexes: text(tally.failed_indexes.to_string())
                 .or_else(|| self.spec.backoff_limit_per_index.map(|_| String::new())),
-            ready: Some(count(&|pod| pod.is_ready() && !pod.is_deleting() && !pod.is_finished())),
+            ready: Some(count(&|pod| pod.is_ready() && !pod.is_deleting() && !pod.is_finished()).min(active)),
             start_time: self.status.start_time.clone(),
             succeeded: some(tally.succeeded),
             terminating: Some(terminating),
