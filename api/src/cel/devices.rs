@@ -56,6 +56,11 @@ impl DeviceSelectors {
     }
 }
 
+/// Whether a device's version attribute is a semantic version.
+pub(crate) fn is_version(text: &str) -> bool {
+    version(text).is_some()
+}
+
 fn map<'a>(members: impl IntoIterator<Item = (&'a str, Boxed)>) -> Boxed {
     let members = members.into_iter().map(|(name, value)| (CelMapKey::from(name.to_owned()), value));
     Box::new(CelMap::from(members.collect::<HashMap<_, _>>()))

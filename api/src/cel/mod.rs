@@ -25,6 +25,7 @@ mod written;
 pub(crate) use budget::{DEAR, SPENT, UNITS};
 pub(crate) use check::Names;
 pub use devices::DeviceSelectors;
+pub(crate) use devices::is_version;
 pub(crate) use forms::{Form, add_variable, of_webhook, of_write, problem};
 pub use library::{Authorizer, Check, Ruling, Subject};
 pub(crate) use library::{asker, resource_check};

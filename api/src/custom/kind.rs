@@ -141,10 +141,23 @@ impl Rules for Custom {
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
         let Some(scale) = &self.scale else { return };
         for path in [&scale.spec_replicas_path, &scale.status_replicas_path] {
-            if let Some(number) = meta::i64_at(object, &places::path(&bare(path))).filter(|n| *n < 0) {
-                errs.push(FieldError::invalid(path, number, "should be a non-negative integer"));
-            }
+            let Some(value) = meta::at(object, &places::path(&bare(path))).filter(|value| !value.is_null()) else {
+                continue;
+            };
+            let detail = match value.as_i64() {
+                Some(..0) | None => "should be a non-negative integer",
+                Some(number) if number > i64::from(i32::MAX) => "should be less than or equal to 2147483647",
+                Some(_) => continue,
+            };
+            errs.push(FieldError::invalid(path, value.clone(), detail));
         }
+    }
+
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        let is_of_status = |error: &FieldError| error.field.starts_with(".status");
+        let mut found = Vec::new();
+        self.validate(&mut found, new);
+        errs.extend(found.into_iter().filter(is_of_status));
     }
 
     fn selectable(&self) -> Option<Vec<&str>> {

@@ -1,10 +1,13 @@
 //! Defaults of pods and of the pod templates inside workloads.
 
 use super::{each, empty, or, storage, text, with};
+use crate::meta;
 use crate::quantity::Quantity;
 use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
 
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
+const HUGE_PAGES: &str = "hugepages-";
 /// Permissions of files that volumes make: 0644.
 const FILE_MODE: i64 = 0o644;
 
@@ -16,7 +19,10 @@ pub(crate) fn pod(map: &mut Map<String, Value>) {
         for list in ["initContainers", "containers"] {
             each(spec, list, |container| with(container, "resources", requests_from_limits));
         }
-        pod_level_requests(spec);
+        pod_level_resources(spec);
+        if spec.get("terminationGracePeriodSeconds").and_then(Value::as_i64).is_some_and(|seconds| seconds < 0) {
+            spec.insert("terminationGracePeriodSeconds".into(), 1.into());
+        }
         or(spec, "enableServiceLinks", true);
         if spec.get("hostNetwork").and_then(Value::as_bool).unwrap_or(false) {
             for list in ["initContainers", "containers"] {
@@ -59,43 +65,60 @@ fn pair_addresses(pod: &mut Map<String, Value>) {
     }
 }
 
-/// With resources for the pod as a whole: its requests follow from what all containers ask for, else from its limits.
-fn pod_level_requests(spec: &mut Map<String, Value>) {
-    let Some(limits) = spec.get("resources").and_then(|r| r.get("limits")).and_then(Value::as_object).cloned() else {
-        return;
-    };
-    let containers = |list: &str| spec.get(list).and_then(Value::as_array).cloned().unwrap_or_default();
-    let (main, init) = (containers("containers"), containers("initContainers"));
-    let request = |c: &Value, name: &str| {
-        c.pointer("/resources/requests").and_then(|r| r.get(name)).and_then(Quantity::from_value)
-    };
-    let restarts = |c: &Value| c.get("restartPolicy").and_then(Value::as_str) == Some("Always");
-    let total = |name: &str| -> Option<Quantity> {
-        let any = main.iter().chain(&init).any(|c| request(c, name).is_some());
-        let always: Quantity = main.iter().filter_map(|c| request(c, name)).sum();
-        let mut sidecars = Quantity::ZERO;
-        let mut peak = Quantity::ZERO;
-        for c in &init {
-            let asked = request(c, name).unwrap_or_default();
-            if restarts(c) {
-                sidecars = sidecars + asked;
-                peak = peak.max(sidecars);
-            } else {
-                peak = peak.max(sidecars + asked);
-            }
-        }
-        any.then(|| (always + sidecars).max(peak))
-    };
-    with(spec, "resources", |resources| {
-        or(resources, "requests", empty());
-        with(resources, "requests", |requests| {
-            for (name, limit) in limits {
-                match total(&name) {
-                    Some(sum) => or(requests, &name, sum.to_string()),
-                    None => or(requests, &name, limit),
+/// Whether a resource can be set for the pod as a whole.
+pub(crate) fn is_pod_level(name: &str) -> bool {
+    matches!(name, "cpu" | "memory") || name.starts_with(HUGE_PAGES)
+}
+
+/// The most of each resource that the containers of a pod need at one time. `kind` is `requests` or `limits`.
+pub(crate) fn container_totals(spec: Option<&Map<String, Value>>, kind: &str) -> BTreeMap<String, Quantity> {
+    let containers = |list: &str| spec.and_then(|spec| spec.get(list)).and_then(Value::as_array).into_iter().flatten();
+    // For each resource: what keeps running, and the peak while an init container runs beside that.
+    let mut totals: BTreeMap<String, (Quantity, Quantity)> = BTreeMap::new();
+    for list in ["initContainers", "containers"] {
+        for container in containers(list) {
+            let keeps_running = list == "containers" || meta::str_at(container, &["restartPolicy"]) == "Always";
+            for (name, amount) in meta::map_at(container, &["resources", kind]).into_iter().flatten() {
+                let (running, peak) = totals.entry(name.clone()).or_default();
+                let amount = Quantity::from_value(amount).unwrap_or_default();
+                let sum = if running.is_zero() { amount } else { *running + amount };
+                *peak = sum.max(*peak);
+                if keeps_running {
+                    *running = sum;
                 }
             }
-        });
+        }
+    }
+    totals.into_iter().map(|(name, (_, peak))| (name, peak)).collect()
+}
+
+/// Completes partial pod-level resources: huge page limits from the containers', then requests from the containers' or else from the pod's limits.
+fn pod_level_resources(spec: &mut Map<String, Value>) {
+    if spec
+        .get("resources")
+        .and_then(Value::as_object)
+        .is_none_or(|r| !r.contains_key("limits") && !r.contains_key("requests"))
+    {
+        return;
+    }
+    let [requests, limits] = ["requests", "limits"].map(|kind| container_totals(Some(spec), kind));
+    with(spec, "resources", |resources| {
+        for (name, total) in limits.iter().filter(|(name, _)| name.starts_with(HUGE_PAGES)) {
+            if resources.get("requests").is_none_or(|requests| requests.get(name).is_none()) {
+                or(resources, "limits", empty());
+                with(resources, "limits", |limits| or(limits, name, total.to_string()));
+            }
+        }
+        let Some(limits) = resources.get("limits").and_then(Value::as_object) else { return };
+        let of_containers = requests.iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory"));
+        let of_limits =
+            limits.iter().filter(|(name, _)| is_pod_level(name)).map(|(name, limit)| (name.clone(), limit.clone()));
+        let defaults: Vec<(String, Value)> =
+            of_containers.map(|(name, total)| (name.clone(), total.to_string().into())).chain(of_limits).collect();
+        for (name, amount) in defaults {
+            or(resources, "requests", empty());
+            with(resources, "requests", |requests| or(requests, &name, amount));
+        }
     });
 }
 
@@ -166,7 +189,13 @@ pub(crate) fn pull_policy(image: &str) -> &'static str {
         None => (image, None),
     };
     let last = name.rsplit('/').next().unwrap_or(name);
-    let readable = !name.is_empty() && !name.contains(char::is_whitespace) && name == name.trim_matches('/');
+    let is_component = |part: &str| {
+        let is_inner = |c: char| c.is_ascii_alphanumeric() || "._-:[]".contains(c);
+        part.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '[')
+            && !part.ends_with(['.', '_', '-', ':'])
+            && part.chars().all(is_inner)
+    };
+    let readable = name.split('/').all(is_component);
     let repository_is_lower =
         !name[..name.len() - last.len()].chars().skip_while(|c| *c != '/').any(char::is_uppercase)
             && !last.split(':').next().unwrap_or_default().chars().any(char::is_uppercase);
@@ -186,7 +215,7 @@ fn round_resources(resources: &mut Map<String, Value>) {
 }
 
 /// Amounts are kept to the thousandth, rounded up.
-fn round(list: &mut Map<String, Value>) {
+pub(crate) fn round(list: &mut Map<String, Value>) {
     for amount in list.values_mut() {
         if let Some(quantity) = Quantity::from_value(amount) {
             *amount = quantity.rounded_to_millis().to_string().into();

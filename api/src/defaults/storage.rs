@@ -32,12 +32,27 @@ pub(crate) fn claim(map: &mut Map<String, Value>) {
 
 pub(crate) fn claim_spec(spec: &mut Map<String, Value>) {
     or(spec, "volumeMode", "Filesystem");
-    // A snapshot or a volume that a claim begins with may be named in an old and a new field.
+}
+
+/// The data source of a claim may be given in either of two fields; the other one follows.
+pub(crate) fn pair_data_sources(claim: &mut Value) {
+    let Some(spec) = claim.get_mut("spec").and_then(Value::as_object_mut) else { return };
     if let (Some(old), false) = (spec.get("dataSource").cloned(), spec.contains_key("dataSourceRef")) {
         spec.insert("dataSourceRef".into(), old);
     } else if let (Some(new), false) = (spec.get("dataSourceRef").cloned(), spec.contains_key("dataSource"))
         && new.get("namespace").is_none()
     {
         spec.insert("dataSource".into(), new);
+    }
+}
+
+/// Removes a `dataSource` that names neither a claim nor a snapshot. The API reference says that such a value is ignored unless `dataSourceRef` is set.
+pub(crate) fn drop_unknown_data_source(claim: &mut Value) {
+    let Some(spec) = claim.get_mut("spec").and_then(Value::as_object_mut) else { return };
+    let source =
+        ["apiGroup", "kind"].map(|key| spec.get("dataSource").map_or("", |source| crate::meta::str_at(source, &[key])));
+    let is_known = matches!(source, ["", "PersistentVolumeClaim"] | ["snapshot.storage.k8s.io", "VolumeSnapshot"]);
+    if !is_known && !spec.contains_key("dataSourceRef") {
+        spec.shift_remove("dataSource");
     }
 }

@@ -39,9 +39,11 @@ pub(crate) fn stateful_set(map: &mut Map<String, Value>) {
         or(spec, "podManagementPolicy", "OrderedReady");
         or(spec, "updateStrategy", empty());
         with(spec, "updateStrategy", |strategy| {
-            or(strategy, "type", "RollingUpdate");
-            if text(strategy, "type") == "RollingUpdate" {
+            if text(strategy, "type").is_empty() {
+                or(strategy, "type", "RollingUpdate");
                 or(strategy, "rollingUpdate", empty());
+            }
+            if text(strategy, "type") == "RollingUpdate" {
                 with(strategy, "rollingUpdate", |update| or(update, "partition", 0));
             }
         });
@@ -53,8 +55,8 @@ pub(crate) fn stateful_set(map: &mut Map<String, Value>) {
         or(spec, "replicas", 1);
         or(spec, "revisionHistoryLimit", 10);
         each(spec, "volumeClaimTemplates", |claim| {
-            or(claim, "apiVersion", "v1");
-            or(claim, "kind", "PersistentVolumeClaim");
+            claim.insert("apiVersion".into(), "v1".into());
+            claim.insert("kind".into(), "PersistentVolumeClaim".into());
             storage::claim(claim);
         });
     });

@@ -138,6 +138,11 @@ pub trait Rules: Send + Sync + 'static {
         metadata::subdomain
     }
 
+    /// Whether an update applies the rules for new objects to the metadata. Upstream does so for most kinds.
+    fn revalidates_metadata(&self) -> bool {
+        true
+    }
+
     /// What is wrong with the fields of an object, metadata aside.
     fn validate(&self, _errs: &mut Vec<FieldError>, _object: &Value) {}
 
@@ -167,6 +172,9 @@ pub trait Rules: Send + Sync + 'static {
     /// All that is wrong with a change.
     fn validate_update(&self, errs: &mut Vec<FieldError>, kind: Facts<'_>, new: &Value, old: &Value) {
         metadata::update(errs, new, old);
+        if self.revalidates_metadata() && kind.document.is_none() {
+            metadata::revalidate(errs, new, self.name_rule());
+        }
         kind.conforms(errs, new, Some(old));
         self.validate_change(errs, new, old);
         let is_as_it_was = self.ratcheted().is_some_and(|field| {

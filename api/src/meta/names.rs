@@ -3,6 +3,8 @@
 //! Each rule returns the complaints (empty = valid) in the words that clients of Kubernetes know. Sources: RFC 1123,
 //! RFC 1035 and the Kubernetes API conventions on names.
 
+use std::net::IpAddr;
+
 const DNS1123_LABEL_MAX: usize = 63;
 const DNS1123_SUBDOMAIN_MAX: usize = 253;
 const QUALIFIED_NAME_MAX: usize = 63;
@@ -75,13 +77,16 @@ pub fn dns1123_subdomain(value: &str) -> Vec<String> {
     errs
 }
 
-/// As [`dns1123_subdomain`], and `_` inside labels.
+/// As [`dns1123_subdomain`], and `_` at the start of a label or inside it.
 pub fn dns1123_subdomain_with_underscore(value: &str) -> Vec<String> {
     let mut errs = Vec::new();
     if value.len() > DNS1123_SUBDOMAIN_MAX {
         errs.push(too_long(DNS1123_SUBDOMAIN_MAX));
     }
-    let ok = !value.is_empty() && value.split('.').all(|l| ends_ok(l, lower_alnum, |c| c == b'-' || c == b'_'));
+    let ok = !value.is_empty()
+        && value
+            .split('.')
+            .all(|l| is_label(l.strip_prefix('_').unwrap_or(l)) || ends_ok(l, lower_alnum, |c| c == b'-' || c == b'_'));
     if !ok {
         errs.push(DNS1123_SUBDOMAIN_UNDERSCORE.into());
     }
@@ -262,23 +267,39 @@ pub fn domain_prefixed_path(value: &str) -> Vec<String> {
 
 /// An IP address of either family, in its one proper form.
 pub fn ip(value: &str) -> Vec<String> {
-    if value.parse::<std::net::IpAddr>().is_ok() {
-        return Vec::new();
+    match value.parse() {
+        // Programs disagree about the family of these, which has led to bypassed filters.
+        Ok(IpAddr::V6(ip)) if ip.to_ipv4_mapped().is_some() => vec!["must not be an IPv4-mapped IPv6 address".into()],
+        Ok(_) => Vec::new(),
+        Err(_) => vec!["must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)".into()],
     }
-    vec!["must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)".into()]
 }
 
-/// An address and a prefix length.
+/// A network: an address without host bits, and a prefix length.
 pub fn cidr(value: &str) -> Vec<String> {
-    let ok = value.split_once('/').is_some_and(|(address, bits)| {
-        let max = match address.parse::<std::net::IpAddr>() {
-            Ok(std::net::IpAddr::V4(_)) => 32,
-            Ok(std::net::IpAddr::V6(_)) => 128,
-            Err(_) => return false,
-        };
-        bits.bytes().all(|c| c.is_ascii_digit()) && bits.parse::<u8>().is_ok_and(|b| b <= max)
-    });
-    if ok { Vec::new() } else { vec!["must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)".into()] }
+    match host_bits(value) {
+        Some(1..) => vec!["must not have bits set beyond the prefix length".into()],
+        _ => interface_address(value),
+    }
+}
+
+/// An address with the prefix length of its network.
+pub fn interface_address(value: &str) -> Vec<String> {
+    match (host_bits(value), value.split_once('/')) {
+        (Some(_), Some((address, _))) => ip(address),
+        _ => vec!["must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)".into()],
+    }
+}
+
+/// The bits of the address beyond the prefix; None if the value is no address with a prefix length.
+fn host_bits(value: &str) -> Option<u128> {
+    let (address, prefix) = value.split_once('/')?;
+    let (address, width) = match address.parse().ok()? {
+        IpAddr::V4(address) => (u128::from(u32::from(address)), 32_u32),
+        IpAddr::V6(address) => (u128::from(address), 128),
+    };
+    let length = prefix.parse::<u32>().ok().filter(|length| length.to_string() == prefix)?;
+    Some(address.checked_shl(128 - width.checked_sub(length)?).unwrap_or(0))
 }
 
 #[cfg(test)]

@@ -62,6 +62,8 @@ pub struct Trail<'t> {
 #[derive(Clone, Copy)]
 pub enum Step<'t> {
     Key(&'t str),
+    /// A key of a map, where it is told apart from the field of an object: `map[key]`.
+    Entry(&'t str),
     Index(usize),
 }
 
@@ -73,6 +75,7 @@ impl fmt::Display for Trail<'_> {
         match self.step {
             Step::Key(key) if self.parent.is_some() => write!(f, ".{key}"),
             Step::Key(key) => f.write_str(key),
+            Step::Entry(key) => write!(f, "[{key}]"),
             Step::Index(index) => write!(f, "[{index}]"),
         }
     }
@@ -265,7 +268,8 @@ fn time_error(text: &str, micro: bool) -> Option<String> {
     // The date may be followed by nothing but a T, whatever others take.
     let after_date =
         text.get(10..).filter(|rest| !rest.starts_with(['T', 't']) && text.as_bytes().get(4) == Some(&b'-'));
-    if after_date.is_none() && meta::parse_time(text).is_some() {
+    let digits = text.split_once('.').map_or(0, |(_, rest)| rest.bytes().take_while(u8::is_ascii_digit).count());
+    if after_date.is_none() && meta::parse_time(text).is_some() && (!micro || digits == 6) {
         return None;
     }
     let layout = if micro { "2006-01-02T15:04:05.000000Z07:00" } else { "2006-01-02T15:04:05Z07:00" };

@@ -11,7 +11,6 @@ pub(crate) mod service;
 use crate::kinds::{Generation, Kind};
 use crate::meta;
 use serde_json::{Map, Value};
-use std::collections::HashMap;
 
 pub use pod::qos_class;
 
@@ -69,16 +68,20 @@ pub fn prepare_for_approval(kind: &Kind, new: &mut Value, old: &Value) {
     normalize(kind, new);
 }
 
-/// Keeps all of a pod but the resources of its containers (`resize`).
+/// Keeps all of a pod but its resources and those of its containers (`resize`).
 pub fn prepare_for_resize(kind: &Kind, new: &mut Value, old: &Value) {
     let sent = std::mem::replace(new, old.clone());
+    set_member(new, "spec", "resources", meta::at(&sent, &["spec", "resources"]).cloned());
     for list in ["containers", "initContainers"] {
-        let wanted = meta::list_at(&sent, &["spec", list]).iter().rev().map(|c| (meta::str_at(c, &["name"]), c));
-        let wanted: HashMap<&str, &Value> = wanted.collect();
+        let wanted = meta::list_at(&sent, &["spec", list]);
+        // Validation rejects other containers, so it has to see them.
+        if wanted.len() != meta::list_at(old, &["spec", list]).len() {
+            set_or_remove(new, "spec", sent.get("spec").cloned());
+            break;
+        }
         let kept = new.pointer_mut(&format!("/spec/{list}")).and_then(Value::as_array_mut);
-        for container in kept.into_iter().flatten() {
-            let Some(wanted) = wanted.get(meta::str_at(container, &["name"])) else { continue };
-            for key in ["resources", "resizePolicy"] {
+        for (container, wanted) in kept.into_iter().flatten().zip(wanted) {
+            for key in ["name", "resources", "resizePolicy"] {
                 set_or_remove(container, key, wanted.get(key).cloned());
             }
         }
@@ -95,6 +98,11 @@ pub fn prepare_for_ephemeral_containers(kind: &Kind, new: &mut Value, old: &Valu
 
 /// A write of a part of a pod: what the writer said of versions and managers counts, and a change counts in `generation`.
 fn finish_pod_part(kind: &Kind, new: &mut Value, sent: &Value, old: &Value) {
+    for key in ["uid", "generateName", "deletionGracePeriodSeconds"] {
+        if let Some(value) = meta::at(sent, &["metadata", key]) {
+            meta::set(new, key, value.clone());
+        }
+    }
     for key in ["resourceVersion", "managedFields"] {
         match meta::at(sent, &["metadata", key]).cloned() {
             Some(value) => meta::set(new, key, value),
@@ -142,6 +150,11 @@ fn keep_identity(new: &mut Value, old: &Value) {
         keep_metadata(new, old, &["deletionGracePeriodSeconds"]);
     }
     meta::unset(new, "selfLink");
+}
+
+/// For kinds whose status writers may not change the metadata that users set.
+pub(crate) fn keep_user_metadata(new: &mut Value, old: &Value) {
+    keep_metadata(new, old, &["labels", "annotations", "finalizers", "ownerReferences", "deletionTimestamp"]);
 }
 
 pub(crate) fn keep_metadata(new: &mut Value, old: &Value, fields: &[&str]) {

@@ -23,11 +23,55 @@ pub(crate) fn create(obj: &mut Value) {
     }
     set_or_remove(obj, "status", Some(Value::Object(status)));
     merge_label_keys(obj);
+    copy_app_armor_annotations(obj);
 }
 
-/// `matchLabelKeys` of pod affinity terms become requirements of their selectors, with the pod's own labels.
+/// The key of a container's AppArmor annotation, without the container's name.
+pub(crate) const APP_ARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
+
+/// The field that a seccomp or AppArmor annotation stands for.
+pub(crate) fn profile_of_annotation(annotation: &str) -> Option<Value> {
+    match annotation {
+        "unconfined" => Some(json!({"type": "Unconfined"})),
+        "runtime/default" => Some(json!({"type": "RuntimeDefault"})),
+        other => Some(json!({"type": "Localhost", "localhostProfile": other.strip_prefix("localhost/")?})),
+    }
+}
+
+/// A container without an AppArmor profile gets the one of its annotation, unless the pod has the same.
+fn copy_app_armor_annotations(obj: &mut Value) {
+    const FIELD: [&str; 2] = ["securityContext", "appArmorProfile"];
+    let Some(annotations) =
+        meta::annotations(obj).filter(|all| all.keys().any(|key| key.starts_with(APP_ARMOR_PREFIX))).cloned()
+    else {
+        return;
+    };
+    if meta::str_at(obj, &["spec", "os", "name"]) == "windows" {
+        return;
+    }
+    let of_pod = obj.get("spec").and_then(|spec| meta::at(spec, &FIELD)).cloned();
+    for list in ["/spec/containers", "/spec/initContainers"] {
+        for container in obj.pointer_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
+            let annotation = annotations.get(&format!("{APP_ARMOR_PREFIX}{}", meta::str_at(container, &["name"])));
+            let profile = annotation
+                .and_then(Value::as_str)
+                .filter(|text| *text != "localhost/" && text.trim() == *text)
+                .and_then(profile_of_annotation);
+            if profile.is_some() && profile != of_pod && meta::at(container, &FIELD).is_none() {
+                super::set_member(container, FIELD[0], FIELD[1], profile);
+            }
+        }
+    }
+}
+
+/// `matchLabelKeys` of pod affinity terms and spread constraints become requirements of their selectors, with the pod's own labels.
 fn merge_label_keys(obj: &mut Value) {
     let labels = meta::labels(obj).cloned().unwrap_or_default();
+    for constraint in
+        obj.pointer_mut("/spec/topologySpreadConstraints").and_then(Value::as_array_mut).into_iter().flatten()
+    {
+        merge_term(constraint, &labels);
+    }
     let Some(affinity) = obj.pointer_mut("/spec/affinity").and_then(Value::as_object_mut) else { return };
     for kind in ["podAffinity", "podAntiAffinity"] {
         let Some(rules) = affinity.get_mut(kind).and_then(Value::as_object_mut) else { continue };

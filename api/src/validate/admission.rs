@@ -2,7 +2,10 @@
 //!
 //! Source: Kubernetes API reference, `ValidatingAdmissionPolicySpec`, `MutatingAdmissionPolicySpec` and their bindings; the words are the reference server's.
 
-use super::check::{Errors, Path, invalid_all, list, one_of, one_of_if_set, required, required_one_of, some, text};
+use super::check::{
+    Errors, Path, field, indexed, invalid_all, list, one_of, one_of_if_set, required, required_formatted,
+    required_one_of, some, strings, text,
+};
 use super::error::FieldError;
 use super::selectors::label_selector;
 use crate::cel::{Form, Names, Type, add_variable, of_write, problem};
@@ -81,6 +84,7 @@ pub(crate) fn mutating(errs: &mut Errors, object: &Value) {
     let (at, spec) = (Path::new("spec"), object.get("spec").unwrap_or(&Value::Null));
     let names = policy(errs, spec, &at);
     required_one_of(errs, spec, "reinvocationPolicy", &at, &["IfNeeded", "Never"]);
+    mutable_operations(errs, spec, "matchConstraints");
     let mutations = list(spec, "mutations");
     if mutations.is_empty() {
         errs.push(FieldError::required(at.child("mutations"), "mutations must contain at least one item"));
@@ -112,6 +116,27 @@ pub(crate) fn mutating(errs: &mut Errors, object: &Value) {
     }
 }
 
+/// A deletion has no object to mutate.
+fn mutable_operations(errs: &mut Errors, spec: &Value, key: &str) {
+    const MUTABLE: [&str; 4] = ["*", "CONNECT", "CREATE", "UPDATE"];
+    let operations = list(field(spec, key), "resourceRules").iter().flat_map(|rule| strings(rule, "operations"));
+    for operation in operations.filter(|operation| !MUTABLE.contains(operation)) {
+        errs.push(FieldError::not_supported(format!("spec.{key}.resourceRules.operations"), operation, &MUTABLE));
+    }
+}
+
+pub(crate) fn policy_status(errs: &mut Errors, object: &Value) {
+    let (status, path) = (field(object, "status"), Path::new("status"));
+    for (warning, at) in indexed(field(status, "typeChecking"), "expressionWarnings", &path.child("typeChecking")) {
+        required(errs, warning, "warning", &at);
+        required_formatted(errs, warning, "fieldRef", &at, |path| {
+            let is_path = path.chars().all(|c| c.is_alphanumeric() || "._-[] ".contains(c));
+            if is_path { Vec::new() } else { vec!["must be a JSONPath, such as spec.validations[0].expression".into()] }
+        });
+    }
+    super::conditions::standard(errs, status, &path);
+}
+
 fn param_kind(errs: &mut Errors, kind: &Value, at: &Path) {
     if required(errs, kind, "apiVersion", at) {
         let (given, at) = (text(kind, "apiVersion"), at.child("apiVersion"));
@@ -135,7 +160,7 @@ fn param_kind(errs: &mut Errors, kind: &Value, at: &Path) {
     }
 }
 
-/// `MatchResources`. What is left out of the object of a binding is not filled in, so nothing is demanded.
+/// `MatchResources`.
 fn resources(errs: &mut Errors, resources: &Value, at: &Path) {
     one_of_if_set(errs, resources, "matchPolicy", at, &["Equivalent", "Exact"]);
     for key in ["namespaceSelector", "objectSelector"] {
@@ -313,6 +338,8 @@ pub(crate) fn binding(errs: &mut Errors, object: &Value, has_actions: bool) {
     }
     if has_actions {
         actions(errs, list(spec, "validationActions"), &at.child("validationActions"));
+    } else {
+        mutable_operations(errs, spec, "matchResources");
     }
 }
 
@@ -327,7 +354,7 @@ fn param_ref(errs: &mut Errors, param: &Value, at: &Path) {
     match (name.is_empty(), selector) {
         (false, Some(_)) => {
             let detail = "name and selector are mutually exclusive";
-            errs.push(FieldError::forbidden(at.child("name"), detail));
+            errs.extend(["name", "selector"].map(|key| FieldError::forbidden(at.child(key), detail)));
         }
         (true, None) => errs.push(FieldError::required(at, "one of name or selector must be specified")),
         _ => {}

@@ -1,6 +1,6 @@
 //! What is wrong with an APIService. Source: Kubernetes API reference, "APIService", and upstream's answers.
 
-use super::check::{Errors, Path, flag, int, invalid_all, shown, some, text};
+use super::check::{Errors, Path, field, flag, indexed, int, invalid_all, one_of, shown, some, text};
 use super::error::FieldError;
 use crate::meta::{self, names};
 use serde_json::Value;
@@ -68,6 +68,12 @@ fn behind(errs: &mut Errors, spec: &Value, service: &Value, path: &Path) {
     if flag(spec, "insecureSkipTLSVerify") && ca_bytes(spec) > 0 {
         let detail = "may not be true if caBundle is present";
         errs.push(FieldError::invalid(path.child("insecureSkipTLSVerify"), true, detail));
+    }
+}
+
+pub(crate) fn status(errs: &mut Errors, object: &Value) {
+    for (condition, at) in indexed(field(object, "status"), "conditions", &Path::new("status")) {
+        one_of(errs, condition, "status", &at, &["True", "False", "Unknown"]);
     }
 }
 

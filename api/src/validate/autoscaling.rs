@@ -2,7 +2,10 @@
 //!
 //! Source of the rules: Kubernetes API reference, "HorizontalPodAutoscaler" of autoscaling/v2.
 
-use super::check::{Errors, Path, int, invalid_all, list, one_of, one_of_if_set, required, some, text};
+use super::check::{
+    Errors, NEGATIVE, Path, field, formatted_or_empty, int, invalid_all, list, one_of, one_of_if_set, quantity,
+    required, some, text,
+};
 use super::error::FieldError;
 use crate::meta::names;
 use crate::quantity::Quantity;
@@ -35,6 +38,16 @@ pub(crate) fn autoscaler(errs: &mut Errors, obj: &Value) {
         errs.push(FieldError::invalid(path.child("maxReplicas"), max, detail));
     }
     reference(errs, spec.get("scaleTargetRef"), &path.child("scaleTargetRef"));
+    let (target, at) = (field(spec, "scaleTargetRef"), path.child("scaleTargetRef.apiVersion"));
+    if !text(target, "apiVersion").contains('/') && text(target, "kind") != "ReplicationController" {
+        errs.push(FieldError::invalid(at, text(target, "apiVersion"), "apiVersion must specify API group"));
+    }
+    if min == Some(0)
+        && !list(spec, "metrics").iter().any(|metric| matches!(text(metric, "type"), "Object" | "External"))
+    {
+        let detail = "must specify at least one Object or External metric to support scaling to zero replicas";
+        errs.push(FieldError::forbidden(path.child("metrics"), detail));
+    }
     for (n, metric) in list(spec, "metrics").iter().enumerate() {
         source(errs, metric, &path.child("metrics").index(n));
     }
@@ -53,6 +66,13 @@ fn reference(errs: &mut Errors, of: Option<&Value>, at: &Path) {
             invalid_all(errs, &at.child(key), text(of, key), names::path_segment(text(of, key)));
         }
     }
+    if text(of, "apiVersion").matches('/').count() > 1 {
+        errs.push(FieldError::invalid(
+            at.child("apiVersion"),
+            text(of, "apiVersion"),
+            "must be a group and a version, such as apps/v1",
+        ));
+    }
 }
 
 fn source(errs: &mut Errors, metric: &Value, at: &Path) {
@@ -65,19 +85,18 @@ fn source(errs: &mut Errors, metric: &Value, at: &Path) {
         errs.push(FieldError::not_supported(at.child("type"), kind, &SOURCES.map(|(name, _)| name)));
     }
     let own = known.map(|(_, field)| *field);
-    for (_, field) in SOURCES {
-        let there = some(metric, field);
-        match there {
-            Some(there) if own == Some(field) => measure(errs, field, there, &at.child(field)),
-            None if own == Some(field) => {
-                let detail = "must populate information for the given metric source";
-                errs.push(FieldError::required(at.child(field), detail));
-            }
-            Some(_) => {
-                errs.push(FieldError::forbidden(at.child(field), "must populate the given metric source only"));
-            }
-            None => {}
-        }
+    let given: Vec<&str> = ["object", "external", "pods", "resource", "containerResource"]
+        .into_iter()
+        .filter(|key| some(metric, key).is_some())
+        .collect();
+    if let Some(first) = given.first() {
+        measure(errs, first, &metric[first], &at.child(first));
+    }
+    if let Some(missing) = own.filter(|own| !given.contains(own)) {
+        errs.push(FieldError::required(at.child(missing), "must populate information for the given metric source"));
+    }
+    for other in given.iter().filter(|key| given.len() > 1 && Some(**key) != own) {
+        errs.push(FieldError::forbidden(at.child(other), "must populate the given metric source only"));
     }
 }
 
@@ -92,6 +111,12 @@ fn measure(errs: &mut Errors, field: &str, source: &Value, at: &Path) {
     let is_resource = matches!(field, "resource" | "containerResource");
     if is_resource && text(source, "name").is_empty() {
         errs.push(FieldError::required(at.child("name"), "must specify a resource name"));
+    }
+    if field == "containerResource" {
+        formatted_or_empty(errs, source, "container", at, names::dns1123_label);
+        if !text(source, "name").is_empty() {
+            super::pod::resources::resource_name(errs, text(source, "name"), &at.child("name"));
+        }
     }
     if !is_resource {
         let (metric, at) = (source.get("metric").unwrap_or(&Value::Null), at.child("metric"));
@@ -158,6 +183,9 @@ fn scaling(errs: &mut Errors, rules: &Value, at: &Path) {
         }
     }
     one_of_if_set(errs, rules, "selectPolicy", at, &["Disabled", "Max", "Min"]);
+    if let Some(tolerance) = quantity(rules, "tolerance").filter(|tolerance| *tolerance < Quantity::ZERO) {
+        errs.push(FieldError::invalid(at.child("tolerance"), tolerance.to_string(), NEGATIVE));
+    }
     let policies = list(rules, "policies");
     if policies.is_empty() {
         errs.push(FieldError::required(at.child("policies"), "must specify at least one Policy"));
@@ -203,7 +231,8 @@ mod tests {
     fn how_many() {
         check(json!({}), &[]);
         let least = "spec.minReplicas: Invalid value: 0: must be greater than or equal to 1";
-        check(json!({"minReplicas": 0}), &[least]);
+        let zero = "spec.metrics: Forbidden: must specify at least one Object or External metric to support scaling to zero replicas";
+        check(json!({"minReplicas": 0}), &[least, zero]);
         let most = "spec.maxReplicas: Invalid value: 2: must be greater than or equal to `minReplicas`";
         check(json!({"minReplicas": 3, "maxReplicas": 2}), &[most]);
     }
@@ -216,7 +245,8 @@ mod tests {
         let missing = format!("{at}.resource: Required value: must populate information for the given metric source");
         check(json!({"metrics": [{"type": "Resource"}]}), &[&missing]);
         let other = format!("{at}.pods: Forbidden: must populate the given metric source only");
-        check(by("Resource", "pods", json!({})), &[&other, &missing]);
+        let source = json!({"metric": {"name": "a"}, "target": {"type": "AverageValue", "averageValue": "1"}});
+        check(json!({"metrics": [{"type": "Resource", "resource": {}, "pods": source}]}), &[&other]);
         let none = json!({"type": "Utilization", "averageUtilization": 0});
         let zero = format!("{at}.resource.target.averageUtilization: Invalid value: 0: must be greater than 0");
         check(by("Resource", "resource", json!({"name": "cpu", "target": none})), &[&zero]);

@@ -5,7 +5,7 @@ use super::check::{
 };
 use super::error::FieldError;
 use super::pod;
-use super::selectors::label_selector;
+use super::selectors::parsed_selector;
 use crate::cron::Schedule;
 use crate::meta::{self, names};
 use crate::selector::LabelSelector;
@@ -56,13 +56,16 @@ fn generated_selector(errs: &mut Errors, obj: &Value, spec: &Value, path: &Path)
         ("job-name", name),
     ];
     for (key, value) in expected {
-        if labels.and_then(|l| l.get(key)).is_none_or(|found| found != value) {
-            let found = meta::at(spec, &["template", "metadata", "labels"]).map(sorted).unwrap_or(Value::Null);
-            errs.push(FieldError::invalid(&at, found, format!("must be '{value}'")));
+        match labels.and_then(|l| l.get(key)) {
+            None => errs.push(FieldError::required(at.key(key), format!("must be '{value}'"))),
+            Some(found) if found != value => {
+                errs.push(FieldError::invalid(at.key(key), found.clone(), format!("must be '{value}'")))
+            }
+            Some(_) => {}
         }
     }
     let of_the_server = |key: &str| expected.iter().find(|(k, _)| *k == key).map(|(_, v)| *v);
-    if LabelSelector::from_json(selector).is_ok_and(|s| !s.matches_with(of_the_server)) {
+    if parsed_selector(&mut Errors::new(), selector, path).is_some_and(|s| !s.matches_with(of_the_server)) {
         errs.push(FieldError::invalid(path.child("selector"), sorted(selector), "`selector` not auto-generated"));
     }
 }
@@ -70,13 +73,14 @@ fn generated_selector(errs: &mut Errors, obj: &Value, spec: &Value, path: &Path)
 /// The spec of a job itself, whose selector must find the pods that it makes.
 fn whole_spec(errs: &mut Errors, spec: &Value, path: &Path) {
     job_spec(errs, spec, path);
-    let selector = some(spec, "selector");
-    match selector {
-        None => errs.push(FieldError::required(path.child("selector"), "")),
-        Some(selector) => label_selector(errs, selector, &path.child("selector")),
-    }
-    let parsed = selector.map_or(Ok(LabelSelector::nothing()), LabelSelector::from_json);
-    if parsed.is_ok_and(|s| !s.matches(meta::map_at(spec, &["template", "metadata", "labels"]))) {
+    let parsed = match some(spec, "selector") {
+        None => {
+            errs.push(FieldError::required(path.child("selector"), ""));
+            Some(LabelSelector::nothing())
+        }
+        Some(selector) => parsed_selector(errs, selector, &path.child("selector")),
+    };
+    if parsed.is_some_and(|s| !s.matches(meta::map_at(spec, &["template", "metadata", "labels"]))) {
         let found = meta::at(spec, &["template", "metadata", "labels"]).map(sorted).unwrap_or(Value::Null);
         let at = path.child("template").child("metadata").child("labels");
         errs.push(FieldError::invalid(at, found, "`selector` does not match template `labels`"));
@@ -147,6 +151,7 @@ fn completion(errs: &mut Errors, spec: &Value, path: &Path) {
     let mode = text(spec, "completionMode");
     if some(spec, "completionMode").is_some() && !matches!(mode, "NonIndexed" | INDEXED) {
         errs.push(FieldError::not_supported(path.child("completionMode"), mode, &["NonIndexed", INDEXED]));
+        return;
     }
     if !is_indexed(spec) {
         for key in ["backoffLimitPerIndex", "maxFailedIndexes"] {
@@ -168,6 +173,25 @@ fn completion(errs: &mut Errors, spec: &Value, path: &Path) {
     {
         let detail = "must be less than or equal to completions";
         errs.push(FieldError::invalid(path.child("maxFailedIndexes"), failed, detail));
+    }
+    // The status lists the failed indexes, and has to stay small.
+    let is_large =
+        int(spec, "completions").is_some_and(|n| n > PARALLELISM_MAX) && some(spec, "backoffLimitPerIndex").is_some();
+    if is_large && some(spec, "maxFailedIndexes").is_none() {
+        errs.push(FieldError::required(
+            path.child("maxFailedIndexes"),
+            format!("must be specified when completions is above {PARALLELISM_MAX}"),
+        ));
+    }
+    let limits: &[(&str, i64)] = if is_large {
+        &[("parallelism", 10_000), ("maxFailedIndexes", 10_000)]
+    } else {
+        &[("maxFailedIndexes", PARALLELISM_MAX)]
+    };
+    for (key, max) in limits {
+        if let Some(count) = int(spec, key).filter(|count| count > max) {
+            errs.push(FieldError::invalid(path.child(key), count, format!("must be less than or equal to {max}")));
+        }
     }
 }
 
@@ -283,7 +307,7 @@ fn success_policy(errs: &mut Errors, spec: &Value, policy: &Value, path: &Path) 
             let detail = format!("must be less than or equal to {completions} (the number of specified completions)");
             errs.push(FieldError::invalid(at.child("succeededCount"), count, detail));
         }
-        if let Some((_, Ok(total))) = total
+        if let Some(total) = total.map(|(_, total)| total.unwrap_or(0))
             && count > total
         {
             let detail = format!(
@@ -296,7 +320,12 @@ fn success_policy(errs: &mut Errors, spec: &Value, policy: &Value, path: &Path) 
 
 /// How many indexes `0,2-4` names; they must rise and be below `completions`.
 fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
-    let (mut total, mut last) = (0, None);
+    Ok(index_ranges(text, completions)?.iter().map(|(first, last)| last - first + 1).sum())
+}
+
+/// The first and last index of each interval in a list such as `0,2-4`.
+pub(super) fn index_ranges(text: &str, completions: i64) -> Result<Vec<(i64, i64)>, String> {
+    let (mut ranges, mut last) = (Vec::new(), None);
     let number = |part: &str| {
         let n: i64 = part.parse().map_err(|_| format!("cannot convert string to integer for index: {part:?}"))?;
         if n >= completions { Err(format!("too large index: {part:?}")) } else { Ok(n) }
@@ -323,10 +352,10 @@ fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
             }
             None => first,
         };
-        total += end - first + 1;
+        ranges.push((first, end));
         last = Some(end);
     }
-    Ok(total)
+    Ok(ranges)
 }
 
 /// What of a job may not change. A job that is suspended and has not started may still be placed elsewhere.

@@ -46,7 +46,7 @@ pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value, verdicts: bool
     for kind in FINAL {
         let of = |status: &Value| list(status, "conditions").iter().find(|c| text(c, "type") == kind).cloned();
         let (was, is) = (of(before), of(status));
-        let may_add = verdicts != (kind == "Failed");
+        let may_write = verdicts || kind == "Failed";
         let forbidden = |what: &str| {
             FieldError::forbidden(
                 path.child("conditions"),
@@ -54,9 +54,9 @@ pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value, verdicts: bool
             )
         };
         match (was, is) {
-            (Some(was), Some(is)) if was != is => errs.push(forbidden("modify")),
+            (Some(was), Some(is)) if was != is && !may_write => errs.push(forbidden("modify")),
             (Some(_), None) => errs.push(forbidden("remove")),
-            (None, Some(_)) if !may_add => errs.push(forbidden("add")),
+            (None, Some(_)) if !may_write => errs.push(forbidden("add")),
             _ => {}
         }
     }

@@ -2,8 +2,10 @@
 
 use super::error::FieldError;
 use crate::meta;
+use crate::quantity::Quantity;
 use serde_json::Value;
 use std::collections::HashSet;
+use std::ops::RangeInclusive;
 
 /// The path of a field, for messages: `spec.containers[0].name`.
 #[derive(Debug, Clone)]
@@ -199,13 +201,102 @@ pub(crate) fn int_or_percent(errs: &mut Errors, value: &Value, path: &Path) {
 /// The number, percentages as they are written.
 pub(crate) fn int_or_percent_value(value: &Value) -> i64 {
     match value {
-        Value::String(s) => s.strip_suffix('%').and_then(|n| n.parse().ok()).unwrap_or(0),
+        Value::String(s) => match s.strip_suffix('%') {
+            Some(percent) => percent.parse::<u32>().map_or(0, i64::from),
+            None => s.parse().unwrap_or(0),
+        },
         other => other.as_i64().unwrap_or(0),
     }
 }
 
 pub(crate) fn not_more_than_100_percent(errs: &mut Errors, value: &Value, path: &Path) {
-    if value.is_string() && int_or_percent_value(value) > 100 {
+    if value.as_str().is_some_and(|s| s.ends_with('%')) && int_or_percent_value(value) > 100 {
         errs.push(FieldError::invalid(path, value.clone(), "must not be greater than 100%"));
     }
+}
+
+/// A rule for a string, such as those in [`crate::meta::names`]: it returns what is wrong.
+pub(crate) type Format = fn(&str) -> Vec<String>;
+
+/// The string at `key` has the format; an absent one counts as empty.
+pub(crate) fn formatted(errs: &mut Errors, obj: &Value, key: &str, path: &Path, format: Format) {
+    let value = text(obj, key);
+    let problems = format(value);
+    if !problems.is_empty() {
+        invalid_all(errs, &path.child(key), value, problems);
+    }
+}
+
+/// As [`formatted`], for a field that may be unset.
+pub(crate) fn formatted_if_set(errs: &mut Errors, obj: &Value, key: &str, path: &Path, format: Format) {
+    if some(obj, key).is_some() {
+        formatted(errs, obj, key, path, format);
+    }
+}
+
+/// As [`formatted`], for a field that may be empty.
+pub(crate) fn formatted_or_empty(errs: &mut Errors, obj: &Value, key: &str, path: &Path, format: Format) {
+    if !text(obj, key).is_empty() {
+        formatted(errs, obj, key, path, format);
+    }
+}
+
+/// As [`formatted`], and required.
+pub(crate) fn required_formatted(errs: &mut Errors, obj: &Value, key: &str, path: &Path, format: Format) {
+    if required(errs, obj, key, path) {
+        formatted(errs, obj, key, path, format);
+    }
+}
+
+/// The integer at `key`, if set, is within the range.
+pub(crate) fn in_range(errs: &mut Errors, obj: &Value, key: &str, path: &Path, range: RangeInclusive<i64>) {
+    if let Some(n) = int(obj, key).filter(|n| !range.contains(n)) {
+        let detail = format!("must be between {} and {}, inclusive", range.start(), range.end());
+        errs.push(FieldError::invalid(path.child(key), n, detail));
+    }
+}
+
+/// The list or map at `key` has at most `max` entries.
+pub(crate) fn at_most(errs: &mut Errors, obj: &Value, key: &str, path: &Path, max: usize) {
+    let count = list(obj, key).len() + entries(obj, key).count();
+    if count > max {
+        errs.push(FieldError::too_many(path.child(key), count, max));
+    }
+}
+
+/// The string at `key` has at most `max` bytes.
+pub(crate) fn max_bytes(errs: &mut Errors, obj: &Value, key: &str, path: &Path, max: usize) {
+    if text(obj, key).len() > max {
+        errs.push(FieldError::too_long(path.child(key), max));
+    }
+}
+
+/// The member, or null when it is absent.
+pub(crate) fn field<'a>(obj: &'a Value, key: &str) -> &'a Value {
+    meta::at(obj, &[key]).unwrap_or(&Value::Null)
+}
+
+/// The items of the list at `key`, each with its path.
+pub(crate) fn indexed<'a>(
+    obj: &'a Value,
+    key: &'a str,
+    path: &Path,
+) -> impl Iterator<Item = (&'a Value, Path)> + use<'a> {
+    let items = list(obj, key);
+    let path = if items.is_empty() { Path::new("") } else { path.child(key) };
+    items.iter().enumerate().map(move |(i, item)| (item, path.index(i)))
+}
+
+/// The strings of the list at `key`.
+pub(crate) fn strings<'a>(obj: &'a Value, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    list(obj, key).iter().map(|item| item.as_str().unwrap_or_default())
+}
+
+/// The entries of the map at `key`.
+pub(crate) fn entries<'a>(obj: &'a Value, key: &str) -> impl Iterator<Item = (&'a str, &'a Value)> + use<'a> {
+    meta::map_at(obj, &[key]).into_iter().flatten().map(|(key, value)| (key.as_str(), value))
+}
+
+pub(crate) fn quantity(obj: &Value, key: &str) -> Option<Quantity> {
+    some(obj, key).and_then(Quantity::from_value)
 }

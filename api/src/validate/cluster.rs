@@ -1,29 +1,52 @@
-//! Nodes, settings and events.
+//! Nodes, ConfigMaps and Secrets.
 
-use super::check::{Errors, NEGATIVE, Path, flag, immutable, invalid_all, list, one_of, shown, some, text};
+use super::check::{
+    Errors, Path, entries, field, flag, immutable, indexed, invalid_all, list, one_of, shown, some, strings, text,
+};
 use super::error::FieldError;
 use crate::meta::{self, names};
-use crate::quantity::Quantity;
 use serde_json::{Map, Value, json};
-use std::cmp::Ordering;
 use std::collections::HashSet;
 
 /// The most that a ConfigMap or a Secret holds, in bytes.
 const DATA_MAX: usize = 1024 * 1024;
 
 pub(crate) fn node(errs: &mut Errors, obj: &Value) {
-    let null = Value::Null;
-    let spec = obj.get("spec").unwrap_or(&null);
+    let spec = field(obj, "spec");
     taints(errs, spec, &Path::new("metadata").child("taints"));
-    let path = Path::new("spec");
-    for (i, cidr) in list(spec, "podCIDRs").iter().enumerate() {
-        let cidr = cidr.as_str().unwrap_or_default();
-        invalid_all(errs, &path.child("podCIDRs").index(i), cidr, names::cidr(cidr));
+    let at = Path::new("spec.podCIDRs");
+    for (i, cidr) in strings(spec, "podCIDRs").enumerate() {
+        invalid_all(errs, &at.index(i), cidr, names::cidr(cidr));
     }
-    for (name, amount) in meta::map_at(obj, &["status", "capacity"]).into_iter().flatten() {
-        if Quantity::from_value(amount).is_some_and(|q| q.sign() == Ordering::Less) {
-            let at = Path::new("status").child("capacity").key(name);
-            errs.push(FieldError::invalid(at, amount.clone(), NEGATIVE));
+    let families: HashSet<bool> =
+        strings(spec, "podCIDRs").filter(|cidr| cidr.contains('/')).map(|cidr| cidr.contains(':')).collect();
+    if list(spec, "podCIDRs").len() > families.len().max(1) {
+        errs.push(FieldError::invalid(
+            at,
+            shown(spec, "podCIDRs"),
+            "may specify no more than one CIDR for each IP family",
+        ));
+    }
+    node_status(errs, obj);
+}
+
+pub(crate) fn node_status(errs: &mut Errors, obj: &Value) {
+    let (status, path) = (field(obj, "status"), Path::new("status"));
+    for key in ["capacity", "allocatable"] {
+        for (name, amount) in entries(status, key) {
+            super::pod::resources::amount(errs, name, amount, &path.child(key).child(name));
+        }
+    }
+    if let Some(capacity) = meta::i64_at(status, &["nodeInfo", "swap", "capacity"]).filter(|capacity| *capacity <= 0) {
+        errs.push(FieldError::invalid("status.nodeInfo.swap.capacity", capacity, "must be greater than 0"));
+    }
+}
+
+pub(crate) fn node_addresses(errs: &mut Errors, obj: &Value) {
+    let mut seen = HashSet::new();
+    for (address, at) in indexed(field(obj, "status"), "addresses", &Path::new("status")) {
+        if !seen.insert((text(address, "type"), text(address, "address"))) {
+            errs.push(FieldError::duplicate(at, address.clone()));
         }
     }
 }
@@ -68,6 +91,9 @@ pub(crate) fn node_update(errs: &mut Errors, new: &Value, old: &Value) {
             "spec.providerID",
             "node updates may not change providerID except from \"\" to valid",
         ));
+    }
+    if of(old, "externalID") != of(new, "externalID") {
+        errs.push(FieldError::forbidden("spec.externalID", "may not be updated"));
     }
 }
 
@@ -179,52 +205,4 @@ fn json_config(errs: &mut Errors, key: &str, there: bool, bytes: Option<Vec<u8>>
 pub(crate) fn secret_update(errs: &mut Errors, new: &Value, old: &Value) {
     immutable(errs, new, old, "type", &Path::new(""));
     immutable_data(errs, new, old, &["data"]);
-}
-
-pub(crate) fn event(errs: &mut Errors, obj: &Value, is_new_form: bool) {
-    let reference = if obj.get("regarding").is_some() { "regarding" } else { "involvedObject" };
-    let of = meta::str_at(obj, &[reference, "namespace"]);
-    let namespace = meta::namespace(obj);
-    let fits = if of.is_empty() {
-        matches!(namespace, "default" | "kube-system") || namespace.is_empty()
-    } else {
-        of == namespace
-    };
-    if !fits {
-        let at = Path::new("involvedObject").child("namespace");
-        errs.push(FieldError::invalid(at, of, "does not match event.namespace"));
-    }
-    if !is_new_form {
-        return;
-    }
-    if some(obj, "eventTime").is_none() {
-        errs.push(FieldError::required("eventTime", ""));
-    }
-    let controller = if text(obj, "reportingController").is_empty() {
-        text(obj, "reportingComponent")
-    } else {
-        text(obj, "reportingController")
-    };
-    if controller.is_empty() {
-        errs.push(FieldError::required("reportingController", ""));
-    } else {
-        invalid_all(errs, &Path::new("reportingController"), controller, names::qualified_name(controller));
-    }
-    for (key, max) in [("reportingInstance", 128), ("action", 128), ("reason", 128)] {
-        if text(obj, key).is_empty() {
-            errs.push(FieldError::required(key, ""));
-        } else if text(obj, key).len() > max {
-            errs.push(FieldError::invalid(key, "", format!("can have at most {max} characters")));
-        }
-    }
-    let note = if text(obj, "note").is_empty() { text(obj, "message") } else { text(obj, "note") };
-    if note.len() > 1024 {
-        errs.push(FieldError::invalid("message", "", "can have at most 1024 characters"));
-    }
-    let kind = text(obj, "type");
-    if kind.is_empty() {
-        errs.push(FieldError::required("type", ""));
-    } else if !matches!(kind, "Normal" | "Warning") {
-        errs.push(FieldError::invalid("type", "", format!("has invalid value: {kind}")));
-    }
 }

@@ -1,80 +1,122 @@
-//! What is wrong with claims of devices, their classes, and the slices in which drivers offer devices.
-//!
-//! Source: Kubernetes API reference, the kinds of `resource.k8s.io/v1`. What a selector's expression says of a device is not looked at before a device is chosen.
+//! ResourceClaims, their templates, and DeviceClasses. Source: Kubernetes API reference, the kinds of `resource.k8s.io/v1`.
 
-use super::check::{Errors, Path, immutable, int, invalid_all, list, one_of_if_set, required, some, text};
+use super::check::{
+    Errors, Path, at_most, field, formatted, formatted_if_set, formatted_or_empty, immutable, indexed, int,
+    invalid_all, list, max_bytes, one_of, one_of_if_set, required, required_formatted, required_one_of, some, text,
+    texts,
+};
 use super::error::FieldError;
 use super::selectors::node_selector;
-use super::sources::driver_name;
+use crate::cel::{Form, Type, problem};
 use crate::devices::USERS_MAX;
-use crate::meta::names;
+use crate::meta::{self, names};
 use serde_json::Value;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 /// The longest lists.
-const ITEMS_MAX: usize = 32;
+pub(super) const ITEMS_MAX: usize = 32;
 const ALTERNATIVES_MAX: usize = 8;
-const DEVICES_MAX: usize = 128;
-const EXPRESSION_BYTES_MAX: usize = 10 * 1024;
+const TOLERATIONS_MAX: usize = 16;
+/// Of an expression, and of the JSON of a driver's parameters or data.
+const DOCUMENT_BYTES_MAX: usize = 10 * 1024;
+pub(super) const TAINT_EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
 
-/// At most so many, each with a name of its own.
-fn named<'a>(errs: &mut Errors, of: &'a Value, key: &str, max: usize, at: &Path) -> Vec<(&'a Value, Path)> {
-    let (items, at, mut seen) = (list(of, key), at.child(key), HashSet::new());
-    if items.len() > max {
-        errs.push(FieldError::too_many(&at, items.len(), max));
-    }
-    let each = items.iter().enumerate().map(|(i, item)| (item, at.index(i)));
-    let each: Vec<_> = each.collect();
-    for (item, at) in &each {
-        let name = text(item, "name");
-        invalid_all(errs, &at.child("name"), name, names::dns1123_label(name));
-        if !seen.insert(name) {
-            errs.push(FieldError::duplicate(at, name));
+/// The names of a claim's requests, each with the names of its alternatives.
+type Requests<'a> = HashMap<&'a str, HashSet<&'a str>>;
+
+/// The items of a list, or none if it is too long.
+pub(super) fn bounded<'a>(
+    errs: &mut Errors,
+    of: &'a Value,
+    key: &'a str,
+    max: usize,
+    at: &Path,
+) -> Vec<(&'a Value, Path)> {
+    at_most(errs, of, key, at, max);
+    indexed(of, key, at).take_while(|_| list(of, key).len() <= max).collect()
+}
+
+/// As [`bounded`], for items that each have a name of their own.
+pub(super) fn named<'a>(
+    errs: &mut Errors,
+    of: &'a Value,
+    key: &'a str,
+    max: usize,
+    at: &Path,
+) -> Vec<(&'a Value, Path)> {
+    let (items, mut seen) = (bounded(errs, of, key, max, at), HashSet::new());
+    for (item, at) in &items {
+        formatted(errs, item, "name", at, names::dns1123_label);
+        if !seen.insert(text(item, "name")) {
+            errs.push(FieldError::duplicate(at, text(item, "name")));
         }
     }
-    each
+    items
+}
+
+pub(super) fn driver(errs: &mut Errors, of: &Value, at: &Path) {
+    if required(errs, of, "driver", at) {
+        super::sources::driver_name(errs, text(of, "driver"), &at.child("driver"));
+    }
+}
+
+/// DNS subdomains, joined by slashes.
+pub(super) fn pool_name(name: &str) -> Vec<String> {
+    let too_long = (name.len() > 253).then(|| "may not be more than 253 bytes".to_owned());
+    too_long.into_iter().chain(name.split('/').flat_map(names::dns1123_subdomain)).take(1).collect()
+}
+
+/// The name of an attribute or a capacity: a C identifier, optionally after a domain and a slash.
+pub(super) fn attribute_name(name: &str) -> Vec<String> {
+    let (domain, id) = name.split_once('/').map_or((None, name), |(domain, id)| (Some(domain), id));
+    let mut problems = names::c_identifier(id);
+    problems.extend(domain.into_iter().flat_map(|domain| names::dns1123_subdomain(&domain.to_lowercase())));
+    if id.len() > 32 || domain.is_some_and(|domain| domain.len() > 63) {
+        problems.push("may have a domain of at most 63 bytes and a name of at most 32".into());
+    }
+    problems
 }
 
 fn selectors(errs: &mut Errors, of: &Value, at: &Path) {
-    let (selectors, at) = (list(of, "selectors"), at.child("selectors"));
-    if selectors.len() > ITEMS_MAX {
-        errs.push(FieldError::too_many(&at, selectors.len(), ITEMS_MAX));
-    }
-    for (i, selector) in selectors.iter().enumerate() {
-        let at = at.index(i).child("cel");
+    for (selector, at) in bounded(errs, of, "selectors", ITEMS_MAX, at) {
+        let at = at.child("cel");
         let Some(cel) = some(selector, "cel") else {
             errs.push(FieldError::required(at, ""));
             continue;
         };
-        if required(errs, cel, "expression", &at) && text(cel, "expression").len() > EXPRESSION_BYTES_MAX {
-            errs.push(FieldError::too_long(at.child("expression"), EXPRESSION_BYTES_MAX));
+        max_bytes(errs, cel, "expression", &at, DOCUMENT_BYTES_MAX);
+        if text(cel, "expression").len() <= DOCUMENT_BYTES_MAX {
+            required_formatted(errs, cel, "expression", &at, |expression| {
+                problem(expression, &[("device".to_owned(), Type::Dyn)].into(), Form::Bool).into_iter().collect()
+            });
         }
     }
 }
 
-fn configurations(errs: &mut Errors, of: &Value, at: &Path) {
-    for (i, config) in list(of, "config").iter().enumerate() {
-        let at = at.child("config").index(i).child("opaque");
-        match some(config, "opaque") {
-            None => errs.push(FieldError::required(at, "")),
-            Some(opaque) => {
-                if required(errs, opaque, "driver", &at) {
-                    driver_name(errs, text(opaque, "driver"), &at.child("driver"));
-                }
-                if some(opaque, "parameters").is_none_or(|parameters| !parameters.is_object()) {
-                    errs.push(FieldError::required(at.child("parameters"), ""));
-                }
-            }
+/// A JSON object that only a driver understands.
+fn document(errs: &mut Errors, of: &Value, key: &str, at: &Path) {
+    match some(of, key) {
+        None => errs.push(FieldError::required(at.child(key), "")),
+        Some(value) if !value.is_object() => {
+            errs.push(FieldError::invalid_unshown(at.child(key), "must be a valid JSON object"))
         }
+        Some(value) if value.to_string().len() > DOCUMENT_BYTES_MAX => {
+            errs.push(FieldError::too_long(at.child(key), DOCUMENT_BYTES_MAX))
+        }
+        Some(_) => {}
     }
+}
+
+fn opaque(errs: &mut Errors, config: &Value, at: &Path) {
+    let at = at.child("opaque");
+    let Some(opaque) = some(config, "opaque") else { return errs.push(FieldError::required(at, "")) };
+    driver(errs, opaque, &at);
+    document(errs, opaque, "parameters", &at);
 }
 
 /// How many devices of which class.
 fn wanted(errs: &mut Errors, request: &Value, at: &Path) {
-    if required(errs, request, "deviceClassName", at) {
-        let class = text(request, "deviceClassName");
-        invalid_all(errs, &at.child("deviceClassName"), class, names::dns1123_subdomain(class));
-    }
+    required_formatted(errs, request, "deviceClassName", at, names::dns1123_subdomain);
     selectors(errs, request, at);
     one_of_if_set(errs, request, "allocationMode", at, &["All", "ExactCount"]);
     let count = int(request, "count");
@@ -88,113 +130,202 @@ fn wanted(errs: &mut Errors, request: &Value, at: &Path) {
         }
         _ => {}
     }
+    for (toleration, at) in bounded(errs, request, "tolerations", TOLERATIONS_MAX, at) {
+        formatted_or_empty(errs, toleration, "key", &at, names::qualified_name);
+        match text(toleration, "operator") {
+            "Exists" if !text(toleration, "value").is_empty() => {
+                errs.push(FieldError::invalid(
+                    at.child("value"),
+                    text(toleration, "value"),
+                    "must be empty for operator `Exists`",
+                ));
+            }
+            "Equal" => formatted(errs, toleration, "value", &at, names::label_value),
+            _ => required_one_of(errs, toleration, "operator", &at, &["Equal", "Exists"]),
+        }
+        if !text(toleration, "effect").is_empty() {
+            one_of(errs, toleration, "effect", &at, &TAINT_EFFECTS);
+        }
+    }
+}
+
+fn requests(claim: &Value) -> Requests<'_> {
+    list(claim, "requests")
+        .iter()
+        .map(|request| (text(request, "name"), texts(list(request, "firstAvailable"), "name")))
+        .collect()
+}
+
+fn request_reference(errs: &mut Errors, name: &str, known: &Requests<'_>, at: &Path) {
+    let (request, alternative) = name.split_once('/').map_or((name, None), |(request, other)| (request, Some(other)));
+    let is_known = known.get(request).is_some_and(|all| alternative.is_none_or(|one| all.contains(one)));
+    if !is_known {
+        let detail =
+            "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
+        errs.push(FieldError::invalid(at, name, detail));
+    }
+}
+
+fn request_references(errs: &mut Errors, of: &Value, known: &Requests<'_>, at: &Path) {
+    let mut seen = HashSet::new();
+    for (name, at) in bounded(errs, of, "requests", ITEMS_MAX, at) {
+        request_reference(errs, name.as_str().unwrap_or_default(), known, &at);
+        if !seen.insert(name) {
+            errs.push(FieldError::duplicate(at, name.clone()));
+        }
+    }
 }
 
 fn devices(errs: &mut Errors, spec: &Value, at: &Path) {
-    let (claim, at) = (spec.get("devices").unwrap_or(&Value::Null), at.child("devices"));
-    let mut known = HashSet::new();
+    let (claim, at) = (field(spec, "devices"), at.child("devices"));
     for (request, at) in named(errs, claim, "requests", ITEMS_MAX, &at) {
-        known.insert(text(request, "name").to_owned());
+        let detail = "exactly one of `exactly` or `firstAvailable` is required";
         match (some(request, "exactly"), list(request, "firstAvailable")) {
-            (None, []) => {
-                errs.push(FieldError::required(&at, "exactly one of `exactly` or `firstAvailable` is required"))
+            (None, []) => errs.push(FieldError::required(&at, detail)),
+            (Some(_), [_, ..]) => {
+                errs.push(FieldError::invalid(&at, Value::Null, format!("{detail}, but multiple fields are set")))
             }
-            (Some(exactly), []) => wanted(errs, exactly, &at.child("exactly")),
-            (None, _) => {
-                for (alternative, at) in named(errs, request, "firstAvailable", ALTERNATIVES_MAX, &at) {
-                    known.insert(format!("{}/{}", text(request, "name"), text(alternative, "name")));
-                    wanted(errs, alternative, &at);
-                }
-            }
-            (Some(_), _) => {
-                let detail = "exactly one of `exactly` or `firstAvailable` is required, but multiple fields are set";
-                errs.push(FieldError::invalid(&at, Value::Null, detail));
-            }
+            _ => {}
+        }
+        for (alternative, at) in named(errs, request, "firstAvailable", ALTERNATIVES_MAX, &at) {
+            wanted(errs, alternative, &at);
+        }
+        if let Some(exactly) = some(request, "exactly") {
+            wanted(errs, exactly, &at.child("exactly"));
         }
     }
-    for key in ["constraints", "config"] {
-        for (i, one) in list(claim, key).iter().enumerate() {
-            for (j, name) in list(one, "requests").iter().enumerate() {
-                let name = name.as_str().unwrap_or_default();
-                if !known.contains(name) {
-                    let detail = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
-                    errs.push(FieldError::invalid(at.child(key).index(i).child("requests").index(j), name, detail));
-                }
-            }
+    let known = requests(claim);
+    for (constraint, at) in bounded(errs, claim, "constraints", ITEMS_MAX, &at) {
+        request_references(errs, constraint, &known, &at);
+        match ["matchAttribute", "distinctAttribute"].into_iter().find(|key| some(constraint, key).is_some()) {
+            None => errs
+                .push(FieldError::required(at, "exactly one of `matchAttribute` or `distinctAttribute` is required")),
+            Some(key) => formatted(errs, constraint, key, &at, |name| {
+                if name.contains('/') { attribute_name(name) } else { vec!["must include a domain".into()] }
+            }),
         }
     }
-    configurations(errs, claim, &at);
+    for (config, at) in bounded(errs, claim, "config", ITEMS_MAX, &at) {
+        request_references(errs, config, &known, &at);
+        opaque(errs, config, &at);
+    }
 }
 
 pub(crate) fn claim(errs: &mut Errors, object: &Value) {
-    devices(errs, object.get("spec").unwrap_or(&Value::Null), &Path::new("spec"));
+    devices(errs, field(object, "spec"), &Path::new("spec"));
 }
 
-/// Devices are given and taken back, never exchanged under who uses them.
+/// An allocation may be set and cleared, but never exchanged.
 pub(crate) fn claim_status(errs: &mut Errors, new: &Value, old: &Value) {
-    let (new, old, at) = (&new["status"], &old["status"], Path::new("status"));
-    let users = list(new, "reservedFor").len();
-    if users > USERS_MAX {
-        errs.push(FieldError::too_many(at.child("reservedFor"), users, USERS_MAX));
+    let (status, was, at) = (field(new, "status"), field(old, "status"), Path::new("status"));
+    let mut seen = HashSet::new();
+    for (user, at) in bounded(errs, status, "reservedFor", USERS_MAX, &at) {
+        for key in ["resource", "name", "uid"] {
+            required(errs, user, key, &at);
+        }
+        if !seen.insert(text(user, "uid")) {
+            errs.push(FieldError::duplicate(at, text(user, "uid")));
+        }
     }
-    match (some(new, "allocation"), some(old, "allocation")) {
-        (None, _) if users > 0 => errs
-            .push(FieldError::forbidden(at.child("reservedFor"), "may not be specified when `allocated` is not set")),
-        (Some(_), Some(_)) => immutable(errs, new, old, "allocation", &at),
-        _ => {}
+    match (some(status, "allocation"), some(was, "allocation")) {
+        (None, _) if !list(status, "reservedFor").is_empty() => {
+            errs.push(FieldError::forbidden(
+                at.child("reservedFor"),
+                "may not be specified when `allocated` is not set",
+            ));
+        }
+        (Some(_), Some(_)) => immutable(errs, status, was, "allocation", &at),
+        (Some(given), None) => {
+            allocation(errs, given, &requests(field(field(new, "spec"), "devices")), &at.child("allocation"))
+        }
+        (None, _) => {}
+    }
+    let allocated = allocated(new);
+    let mut seen = HashSet::new();
+    for (device, at) in indexed(status, "devices", &at) {
+        device_status(errs, device, &at);
+        if !allocated.contains(&identity(device)) {
+            errs.push(FieldError::invalid(&at, identity(device).join("/"), "must be an allocated device in the claim"));
+        }
+        if !seen.insert(identity(device)) {
+            errs.push(FieldError::duplicate(at, identity(device).join("/")));
+        }
+    }
+}
+
+/// The fields that identify an allocated device.
+pub(crate) fn identity(device: &Value) -> [&str; 4] {
+    ["driver", "pool", "device", "shareID"].map(|key| text(device, key))
+}
+
+pub(crate) fn allocated(claim: &Value) -> HashSet<[&str; 4]> {
+    meta::list_at(claim, &["status", "allocation", "devices", "results"]).iter().map(identity).collect()
+}
+
+fn device_identity(errs: &mut Errors, device: &Value, at: &Path) {
+    driver(errs, device, at);
+    required_formatted(errs, device, "pool", at, pool_name);
+    formatted(errs, device, "device", at, names::dns1123_label);
+    formatted_if_set(errs, device, "shareID", at, |id| {
+        let is_uuid = id.split('-').map(str::len).eq([8, 4, 4, 4, 12])
+            && id.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f' | '-'));
+        if is_uuid { Vec::new() } else { vec!["must be a UUID in lower case".into()] }
+    });
+}
+
+fn allocation(errs: &mut Errors, allocation: &Value, known: &Requests<'_>, path: &Path) {
+    let (devices, at) = (field(allocation, "devices"), path.child("devices"));
+    for (result, at) in bounded(errs, devices, "results", ITEMS_MAX, &at) {
+        request_reference(errs, text(result, "request"), known, &at.child("request"));
+        device_identity(errs, result, &at);
+    }
+    for (config, at) in indexed(devices, "config", &at) {
+        required_one_of(errs, config, "source", &at, &["FromClaim", "FromClass"]);
+        request_references(errs, config, known, &at);
+        opaque(errs, config, &at);
+    }
+    if let Some(selector) = some(allocation, "nodeSelector") {
+        node_selector(errs, selector, &path.child("nodeSelector"));
+    }
+}
+
+fn device_status(errs: &mut Errors, device: &Value, at: &Path) {
+    device_identity(errs, device, at);
+    at_most(errs, device, "conditions", at, 8);
+    super::conditions::standard(errs, device, at);
+    if some(device, "data").is_some() {
+        document(errs, device, "data", at);
+    }
+    let (network, at, mut seen) = (field(device, "networkData"), at.child("networkData"), HashSet::new());
+    max_bytes(errs, network, "interfaceName", &at, 256);
+    max_bytes(errs, network, "hardwareAddress", &at, 128);
+    for (ip, at) in bounded(errs, network, "ips", 16, &at) {
+        invalid_all(errs, &at, ip.clone(), names::interface_address(ip.as_str().unwrap_or_default()));
+        if !seen.insert(ip) {
+            errs.push(FieldError::duplicate(at, ip.clone()));
+        }
     }
 }
 
 pub(crate) fn template(errs: &mut Errors, object: &Value) {
-    let spec = object.get("spec").and_then(|spec| spec.get("spec")).unwrap_or(&Value::Null);
-    devices(errs, spec, &Path::new("spec").child("spec"));
+    let (spec, at) = (field(object, "spec"), Path::new("spec"));
+    super::metadata::of_template(errs, spec, &at);
+    devices(errs, field(spec, "spec"), &at.child("spec"));
 }
 
 pub(crate) fn class(errs: &mut Errors, object: &Value) {
-    let (spec, at) = (object.get("spec").unwrap_or(&Value::Null), Path::new("spec"));
+    let (spec, at) = (field(object, "spec"), Path::new("spec"));
     selectors(errs, spec, &at);
-    configurations(errs, spec, &at);
-}
-
-pub(crate) fn slice(errs: &mut Errors, object: &Value) {
-    let (spec, at) = (object.get("spec").unwrap_or(&Value::Null), Path::new("spec"));
-    if required(errs, spec, "driver", &at) {
-        driver_name(errs, text(spec, "driver"), &at.child("driver"));
+    for (config, at) in bounded(errs, spec, "config", ITEMS_MAX, &at) {
+        opaque(errs, config, &at);
     }
-    let (pool, of_pool) = (spec.get("pool").unwrap_or(&Value::Null), at.child("pool"));
-    required(errs, pool, "name", &of_pool);
-    let (generation, slices) = (int(pool, "generation").unwrap_or(0), int(pool, "resourceSliceCount").unwrap_or(0));
-    if generation < 0 {
-        errs.push(FieldError::invalid(
-            of_pool.child("generation"),
-            generation,
-            "must be greater than or equal to zero",
-        ));
-    }
-    if slices <= 0 {
-        errs.push(FieldError::invalid(of_pool.child("resourceSliceCount"), slices, "must be greater than zero"));
-    }
-    let is_set = |key: &&str| some(spec, key).is_some_and(|value| *value != false && *value != "");
-    let ways = ["nodeName", "nodeSelector", "allNodes", "perDeviceNodeSelection"];
-    let detail = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
-    match ways.iter().filter(|key| is_set(key)).count() {
-        0 => errs.push(FieldError::required(&at, detail)),
-        1 => {}
-        _ => errs.push(FieldError::invalid(&at, Value::Null, format!("{detail}, but multiple fields are set"))),
-    }
-    if let Some(selector) = some(spec, "nodeSelector") {
-        node_selector(errs, selector, &at.child("nodeSelector"));
-    }
-    named(errs, spec, "devices", DEVICES_MAX, &at);
-}
-
-pub(crate) fn slice_change(errs: &mut Errors, new: &Value, old: &Value) {
-    let spec = |object: &Value| object.get("spec").cloned().unwrap_or_default();
-    let (new, old, at) = (spec(new), spec(old), Path::new("spec"));
-    for key in ["driver", "nodeName"] {
-        immutable(errs, &new, &old, key, &at);
-    }
-    immutable(errs, &new["pool"], &old["pool"], "name", &at.child("pool"));
+    formatted_if_set(errs, spec, "extendedResourceName", &at, |name| {
+        if super::pod::resources::is_extended(name) {
+            Vec::new()
+        } else {
+            vec!["must be a valid extended resource name".into()]
+        }
+    });
 }
 
 #[cfg(test)]
@@ -235,26 +366,15 @@ mod tests {
         check(claim, of(json!({"requests": [{"name": "a"}]})), &["exactly one of `exactly` or `firstAvailable`"]);
         let first = json!({"name": "b", "deviceClassName": "g"});
         let requests = json!([{"name": "a", "firstAvailable": [first]}]);
-        check(claim, of(json!({"requests": requests, "constraints": [{"requests": ["a", "a/b"]}]})), &[]);
         check(
             claim,
-            of(json!({"requests": requests, "constraints": [{"requests": ["a/c"]}]})),
+            of(json!({"requests": requests, "constraints": [{"requests": ["a", "a/b"], "matchAttribute": "a.b/c"}]})),
+            &[],
+        );
+        check(
+            claim,
+            of(json!({"requests": requests, "constraints": [{"requests": ["a/c"], "matchAttribute": "a.b/c"}]})),
             &["requests[0]: Invalid value: \"a/c\""],
         );
-    }
-
-    #[test]
-    fn slices() {
-        let of = |change: Value| {
-            let mut spec =
-                json!({"driver": "d.example.com", "pool": {"name": "p", "resourceSliceCount": 1}, "nodeName": "n"});
-            spec.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
-            json!({"spec": spec})
-        };
-        check(slice, of(json!({"devices": [{"name": "a"}, {"name": "b"}]})), &[]);
-        check(slice, of(json!({"devices": [{"name": "a"}, {"name": "a"}]})), &["devices[1]: Duplicate value"]);
-        check(slice, of(json!({"allNodes": true})), &["but multiple fields are set"]);
-        check(slice, of(json!({"nodeName": null})), &["spec: Required value: exactly one of"]);
-        check(slice, of(json!({"pool": {"name": "p"}})), &["resourceSliceCount: Invalid value: 0"]);
     }
 }

@@ -3,7 +3,8 @@
 //! Source: Kubernetes API reference, `CSIDriver`, `CSINode`, `CSIStorageCapacity`, `VolumeAttachment`, `VolumeAttributesClass`.
 
 use super::check::{
-    Errors, IMMUTABLE, Path, immutable, int, invalid_all, list, one_of_if_set, required, shown, some, text,
+    Errors, IMMUTABLE, Path, field, formatted_if_set, immutable, in_range, int, invalid_all, list, max_bytes,
+    one_of_if_set, required, shown, some, text,
 };
 use super::error::FieldError;
 use super::selectors::label_selector;
@@ -24,13 +25,20 @@ fn spec(object: &Value) -> (&Value, Path) {
 
 pub(crate) fn driver(errs: &mut Errors, object: &Value) {
     let (spec, at) = spec(object);
-    for (i, mode) in list(spec, "volumeLifecycleModes").iter().enumerate() {
+    for mode in list(spec, "volumeLifecycleModes") {
         if !["Ephemeral", "Persistent"].iter().any(|known| mode == known) {
-            let at = at.child("volumeLifecycleModes").index(i);
+            let at = at.child("volumeLifecycleModes");
             errs.push(FieldError::not_supported(at, mode.clone(), &["Ephemeral", "Persistent"]));
         }
     }
     one_of_if_set(errs, spec, "fsGroupPolicy", &at, &["File", "None", "ReadWriteOnceWithFSType"]);
+    if let Some(seconds) = int(spec, "nodeAllocatableUpdatePeriodSeconds").filter(|seconds| *seconds < 10) {
+        errs.push(FieldError::invalid(
+            at.child("nodeAllocatableUpdatePeriodSeconds"),
+            seconds,
+            "must be greater than or equal to 10 seconds",
+        ));
+    }
     let mut audiences = HashSet::new();
     for (i, request) in list(spec, "tokenRequests").iter().enumerate() {
         let at = at.child("tokenRequests").index(i);
@@ -49,7 +57,10 @@ pub(crate) fn driver(errs: &mut Errors, object: &Value) {
 
 pub(crate) fn driver_change(errs: &mut Errors, new: &Value, old: &Value) {
     let ((new, at), (old, _)) = (spec(new), spec(old));
-    immutable(errs, new, old, "attachRequired", &at);
+    if some(new, "attachRequired") != some(old, "attachRequired") {
+        // Upstream's spelling, which clients see.
+        errs.push(FieldError::invalid(at.child("attachedRequired"), shown(new, "attachRequired"), IMMUTABLE));
+    }
     immutable(errs, new, old, "volumeLifecycleModes", &at);
 }
 
@@ -74,7 +85,6 @@ pub(crate) fn node(errs: &mut Errors, object: &Value) {
         let keys: Vec<&str> = list(one, "topologyKeys").iter().map(|key| key.as_str().unwrap_or_default()).collect();
         let mut seen = HashSet::new();
         for key in &keys {
-            let at = at.child("topologyKeys");
             if !seen.insert(key) {
                 errs.push(FieldError::duplicate(&at, *key));
             }
@@ -124,19 +134,15 @@ pub(crate) fn capacity_change(errs: &mut Errors, new: &Value, old: &Value) {
 
 pub(crate) fn attachment(errs: &mut Errors, object: &Value) {
     let (spec, at) = spec(object);
-    if required(errs, spec, "attacher", &at) {
-        driver_name(errs, text(spec, "attacher"), &at.child("attacher"));
-    }
+    required(errs, spec, "attacher", &at);
     let (source, from) = (spec.get("source").unwrap_or(&Value::Null), at.child("source"));
     match (some(source, "persistentVolumeName").and_then(Value::as_str), some(source, "inlineVolumeSpec")) {
         (Some(""), None) => errs.push(FieldError::required(
             from.child("persistentVolumeName"),
             "must specify non empty persistentVolumeName",
         )),
-        (Some(name), None) => {
-            invalid_all(errs, &from.child("persistentVolumeName"), name, names::dns1123_subdomain(name))
-        }
-        (None, Some(_)) => {}
+        (Some(_), None) => {}
+        (None, Some(volume)) => super::storage::inline_volume(errs, volume, &from.child("inlineVolumeSpec")),
         (None, None) => errs
             .push(FieldError::required(from, "must specify exactly one of inlineVolumeSpec and persistentVolumeName")),
         (Some(_), Some(_)) => errs
@@ -144,6 +150,29 @@ pub(crate) fn attachment(errs: &mut Errors, object: &Value) {
     }
     let node = text(spec, "nodeName");
     invalid_all(errs, &at.child("nodeName"), node, names::dns1123_subdomain(node));
+}
+
+/// The names in a new VolumeAttachment.
+pub(crate) fn attachment_names(errs: &mut Errors, object: &Value) {
+    let (spec, at) = spec(object);
+    if !text(spec, "attacher").is_empty() {
+        driver_name(errs, text(spec, "attacher"), &at.child("attacher"));
+    }
+    formatted_if_set(
+        errs,
+        field(spec, "source"),
+        "persistentVolumeName",
+        &at.child("source"),
+        names::dns1123_subdomain,
+    );
+}
+
+pub(crate) fn attachment_status(errs: &mut Errors, object: &Value) {
+    for key in ["attachError", "detachError"] {
+        let (error, at) = (field(field(object, "status"), key), Path::new("status").child(key));
+        max_bytes(errs, error, "message", &at, 256 * 1024);
+        in_range(errs, error, "errorCode", &at, 0..=i64::from(i32::MAX));
+    }
 }
 
 /// The whole spec stays.
@@ -160,6 +189,7 @@ pub(crate) fn attributes_class(errs: &mut Errors, object: &Value) {
     if meta::map_at(object, &["parameters"]).is_none_or(serde_json::Map::is_empty) {
         errs.push(FieldError::required(root.child("parameters"), "must contain at least one key/value pair"));
     }
+    super::storage::parameters(errs, object, false);
 }
 
 pub(crate) fn attributes_class_change(errs: &mut Errors, new: &Value, old: &Value) {
@@ -197,7 +227,7 @@ mod tests {
         let of = |spec: Value| json!({"spec": spec});
         check(driver, of(json!({"fsGroupPolicy": "File", "volumeLifecycleModes": ["Ephemeral"]})), &[]);
         check(driver, of(json!({"fsGroupPolicy": "Some"})), &["spec.fsGroupPolicy: Unsupported value: \"Some\""]);
-        check(driver, of(json!({"volumeLifecycleModes": ["Once"]})), &["volumeLifecycleModes[0]: Unsupported value"]);
+        check(driver, of(json!({"volumeLifecycleModes": ["Once"]})), &["volumeLifecycleModes: Unsupported value"]);
         let tokens = json!([{"audience": "a", "expirationSeconds": 599}, {"audience": "a"}]);
         check(driver, of(json!({"tokenRequests": tokens})), &["less than 10 minutes", "[1].audience: Duplicate"]);
         let old = || of(json!({"attachRequired": true, "podInfoOnMount": true}));
@@ -205,7 +235,7 @@ mod tests {
             driver_change,
             of(json!({"attachRequired": false})),
             old(),
-            &["attachRequired: Invalid value: false: field is"],
+            &["attachedRequired: Invalid value: false: field is"],
         );
         changes(driver_change, of(json!({"attachRequired": true})), old(), &[]);
     }

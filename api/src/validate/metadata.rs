@@ -1,6 +1,6 @@
 //! `metadata`: names, labels, annotations, owners, finalizers, and what of them never changes.
 
-use super::check::{Errors, IMMUTABLE, NEGATIVE, Path, flag, invalid_all, invalid_among, text};
+use super::check::{Errors, IMMUTABLE, NEGATIVE, Path, entries, flag, invalid_all, invalid_among, text};
 use super::error::FieldError;
 use crate::meta::{self, names};
 use serde_json::{Map, Value};
@@ -23,8 +23,8 @@ pub(crate) fn label(name: &str, prefix: bool) -> Vec<String> {
 }
 
 /// RBAC kinds take whatever can stand in a path.
-pub(crate) fn segment(name: &str, _prefix: bool) -> Vec<String> {
-    names::path_segment(name)
+pub(crate) fn segment(name: &str, prefix: bool) -> Vec<String> {
+    if prefix && matches!(name, "." | "..") { Vec::new() } else { names::path_segment(name) }
 }
 
 pub(crate) fn create(errs: &mut Errors, is_namespaced: bool, obj: &Value, rule: NameRule) {
@@ -56,11 +56,40 @@ pub(crate) fn create(errs: &mut Errors, is_namespaced: bool, obj: &Value, rule: 
     annotations(errs, meta::annotations(obj), &path.child("annotations"));
     owners(errs, obj, &path.child("ownerReferences"));
     finalizers(errs, obj, &path.child("finalizers"));
+    finalizer_domains(errs, obj);
+}
+
+/// The rules for new objects that most kinds also apply to an update.
+pub(crate) fn revalidate(errs: &mut Errors, obj: &Value, rule: NameRule) {
+    let generate = meta::generate_name(obj);
+    if !generate.is_empty() {
+        invalid_all(errs, &Path::new("metadata.generateName"), generate, rule(generate, true));
+    }
+    finalizer_domains(errs, obj);
+}
+
+/// The metadata of a template for claims, which may have only labels and annotations.
+pub(crate) fn of_template(errs: &mut Errors, template: &Value, path: &Path) {
+    let path = path.child("metadata");
+    labels(errs, meta::labels(template), &path.child("labels"));
+    annotations(errs, meta::annotations(template), &path.child("annotations"));
+    for (key, value) in entries(template, "metadata") {
+        if !matches!(key, "labels" | "annotations") && !value.is_null() {
+            // Upstream derives the path from the Go field `UID`.
+            errs.push(FieldError::forbidden(path.child(if key == "uid" { "uID" } else { key }), "cannot be set"));
+        }
+    }
 }
 
 pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     update_of_any(errs, new, old);
+    let generate = meta::generate_name(new);
+    invalid_all(errs, &Path::new("metadata.generateName"), generate, segment(generate, true));
     finalizers(errs, new, &Path::new("metadata").child("finalizers"));
+    // Upstream checks a Lease's finalizers only on create.
+    if meta::kind(new) != "Lease" {
+        finalizer_domains(errs, new);
+    }
 }
 
 /// The rules that need nothing of the kind.
@@ -118,7 +147,7 @@ fn owners(errs: &mut Errors, obj: &Value, path: &Path) {
     let mut controller: Option<String> = None;
     for owner in all {
         let (group, version) = crate::kinds::split_api_version(text(owner, "apiVersion"));
-        if version.is_empty() {
+        if version.is_empty() || text(owner, "apiVersion").matches('/').count() > 1 {
             errs.push(FieldError::invalid(
                 path.child("apiVersion"),
                 text(owner, "apiVersion"),
@@ -158,6 +187,10 @@ fn finalizers(errs: &mut Errors, obj: &Value, path: &Path) {
         let detail = "finalizer orphan and foregroundDeletion cannot be both set";
         errs.push(FieldError::invalid(path, serde_json::json!(all), detail));
     }
+}
+
+fn finalizer_domains(errs: &mut Errors, obj: &Value) {
+    let (all, path) = (meta::finalizers(obj), Path::new("metadata.finalizers"));
     let (group, _) = crate::kinds::split_api_version(meta::api_version(obj));
     // On other kinds than Kubernetes' own there are older names without a domain, and what cleans up after definitions has one, too.
     let is_held = crate::schema::is_of_kubernetes(group) && !OWN_SERVERS.contains(&group);
@@ -166,5 +199,18 @@ fn finalizers(errs: &mut Errors, obj: &Value, path: &Path) {
             let detail = "name is neither a standard finalizer name nor is it fully qualified";
             errs.push(FieldError::invalid(path.index(i), *name, detail));
         }
+    }
+}
+
+/// One of the finalizers in the spec of a namespace.
+pub(crate) fn namespace_finalizer(errs: &mut Errors, name: &Value, path: &Path) {
+    let name = name.as_str().unwrap_or_default();
+    invalid_all(errs, path, name, names::qualified_name(name));
+    if !name.contains('/') && !STANDARD_FINALIZERS.contains(&name) {
+        errs.push(FieldError::invalid(
+            path,
+            name,
+            "name is neither a standard finalizer name nor is it fully qualified",
+        ));
     }
 }

@@ -1,7 +1,8 @@
 //! Network policies, ingresses and their classes, ranges and addresses of Services.
 
 use super::check::{
-    Errors, IMMUTABLE, Path, immutable, int, invalid_all, list, port_number_or_name, required, some, text,
+    Errors, IMMUTABLE, Path, field, formatted_if_set, formatted_or_empty, immutable, indexed, int, invalid_all, list,
+    port_number_or_name, required, required_formatted, some, text,
 };
 use super::error::FieldError;
 use super::selectors::label_selector;
@@ -88,15 +89,16 @@ fn ip_block(errs: &mut Errors, block: &Value, path: &Path) {
         return;
     }
     let problems = names::cidr(cidr);
-    let readable = problems.is_empty();
-    invalid_all(errs, &path.child("cidr"), cidr, problems);
+    if !problems.is_empty() {
+        return invalid_all(errs, &path.child("cidr"), cidr, problems);
+    }
     for (i, except) in list(block, "except").iter().enumerate() {
         let at = path.child("except").index(i);
         let except = except.as_str().unwrap_or_default();
         let problems = names::cidr(except);
         let fine = problems.is_empty();
         invalid_all(errs, &at, except, problems);
-        if readable && fine && !is_strictly_inside(except, cidr) {
+        if fine && !is_strictly_inside(except, cidr) {
             errs.push(FieldError::invalid(at, except, format!("must be a strict subset of `{}`", "cidr")));
         }
     }
@@ -219,15 +221,12 @@ fn ingress_backend(errs: &mut Errors, backend: &Value, path: &Path) {
             errs.push(FieldError::invalid(path, "", "cannot set both resource and service backends"));
         }
         (None, None) => errs.push(FieldError::required(path, "resource or service backend is required")),
-        (Some(resource), None) => {
-            required(errs, resource, "kind", &path.child("resource"));
-            required(errs, resource, "name", &path.child("resource"));
-        }
+        (Some(resource), None) => typed_reference(errs, resource, &path.child("resource")),
         (None, Some(service)) => {
             let at = path.child("service");
             let name = text(service, "name");
             if required(errs, service, "name", &at) {
-                invalid_all(errs, &at.child("name"), name, names::dns1035_label(name));
+                invalid_all(errs, &at.child("name"), name, names::dns1123_label(name));
             }
             let port = service.get("port").unwrap_or(&Value::Null);
             let (name, number) = (text(port, "name"), int(port, "number").unwrap_or(0));
@@ -238,6 +237,29 @@ fn ingress_backend(errs: &mut Errors, backend: &Value, path: &Path) {
                 (true, number) => invalid_all(errs, &at.child("number"), number, names::port_number(number)),
                 (false, _) => errs.push(FieldError::invalid(path, "", "cannot set both port name & port number")),
             }
+        }
+    }
+}
+
+fn typed_reference(errs: &mut Errors, reference: &Value, path: &Path) {
+    formatted_if_set(errs, reference, "apiGroup", path, names::dns1123_subdomain);
+    for key in ["kind", "name"] {
+        required_formatted(errs, reference, key, path, names::path_segment);
+    }
+}
+
+pub(crate) fn ingress_status(errs: &mut Errors, obj: &Value) {
+    for (entry, at) in
+        indexed(field(field(obj, "status"), "loadBalancer"), "ingress", &Path::new("status.loadBalancer"))
+    {
+        formatted_or_empty(errs, entry, "ip", &at, names::ip);
+        formatted_or_empty(errs, entry, "hostname", &at, names::dns1123_subdomain);
+        if text(entry, "hostname").parse::<IpAddr>().is_ok() {
+            errs.push(FieldError::invalid(
+                at.child("hostname"),
+                text(entry, "hostname"),
+                "must be a DNS name, not an IP address",
+            ));
         }
     }
 }
@@ -253,9 +275,8 @@ pub(crate) fn ingress_class(errs: &mut Errors, obj: &Value) {
     }
     let Some(parameters) = some(spec, "parameters") else { return };
     let at = path.child("parameters");
-    required(errs, parameters, "kind", &at);
-    required(errs, parameters, "name", &at);
-    let namespaced = !text(parameters, "namespace").is_empty();
+    typed_reference(errs, parameters, &at);
+    let namespaced = some(parameters, "namespace").is_some();
     match text(parameters, "scope") {
         "Cluster" if namespaced => {
             let detail = "`parameters.scope` is set to 'Cluster'";
@@ -265,7 +286,7 @@ pub(crate) fn ingress_class(errs: &mut Errors, obj: &Value) {
             let detail = "`parameters.scope` is set to 'Namespace'";
             errs.push(FieldError::required(at.child("namespace"), detail));
         }
-        "Cluster" | "Namespace" => {}
+        "Cluster" | "Namespace" => formatted_if_set(errs, parameters, "namespace", &at, names::dns1123_label),
         other => errs.push(FieldError::not_supported(at.child("scope"), other, &["Cluster", "Namespace"])),
     }
 }
@@ -315,30 +336,20 @@ pub(crate) fn service_ranges(errs: &mut Errors, obj: &Value) {
     }
     for (i, range) in ranges.iter().enumerate() {
         let range = range.as_str().unwrap_or_default();
-        let mut problems = names::cidr(range);
-        if problems.is_empty() && has_host_bits(range) {
-            problems.push("must not have bits set beyond the prefix length".into());
-        }
-        invalid_all(errs, &path.index(i), range, problems);
+        invalid_all(errs, &path.index(i), range, names::cidr(range));
     }
-    let families: Vec<bool> = ranges.iter().filter_map(Value::as_str).map(|range| range.contains(':')).collect();
+    let families: Vec<bool> = ranges
+        .iter()
+        .filter_map(Value::as_str)
+        .filter(|range| names::cidr(range).is_empty())
+        .map(|range| range.contains(':'))
+        .collect();
     if let [one, other] = families[..]
         && one == other
     {
         let detail = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
         errs.push(FieldError::invalid(path, json!(ranges), detail));
     }
-}
-
-fn has_host_bits(range: &str) -> bool {
-    let Some((address, bits)) = range.split_once('/') else { return false };
-    let (address, width) = match address.parse() {
-        Ok(IpAddr::V4(address)) => (u128::from(u32::from(address)), 32),
-        Ok(IpAddr::V6(address)) => (u128::from(address), 128),
-        Err(_) => return false,
-    };
-    let host = width - bits.parse::<u32>().unwrap_or(width).min(width);
-    address != address.checked_shr(host).unwrap_or(0).checked_shl(host).unwrap_or(0)
 }
 
 /// What is there stays; a range of the other family may be added.

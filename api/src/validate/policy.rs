@@ -1,15 +1,15 @@
 //! Budgets, quotas and limits.
 
 use super::check::{
-    Errors, IMMUTABLE, NEGATIVE, Path, int_or_percent, invalid_all, invalid_among, list, non_negative,
-    not_more_than_100_percent, shown, some, text,
+    Errors, IMMUTABLE, Path, entries, field, int_or_percent, invalid_all, invalid_among, list, non_negative,
+    not_more_than_100_percent, shown, some, text, texts,
 };
 use super::error::FieldError;
+use super::pod::resources;
 use super::selectors::label_selector;
 use crate::meta::{self, names};
 use crate::quantity::Quantity;
 use serde_json::{Map, Value};
-use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::collections::HashSet;
 
@@ -41,6 +41,7 @@ pub(crate) fn disruption_budget_status(errs: &mut Errors, obj: &Value) {
     for key in ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"] {
         non_negative(errs, status, key, &Path::new("status"));
     }
+    super::conditions::standard(errs, status, &Path::new("status"));
 }
 
 fn amounts<'a>(holder: &'a Value, key: &str) -> Vec<(&'a String, Quantity)> {
@@ -51,7 +52,7 @@ fn amounts<'a>(holder: &'a Value, key: &str) -> Vec<(&'a String, Quantity)> {
 }
 
 /// Names of resources without a domain that a quota can count.
-const QUOTA_NAMES: [&str; 22] = [
+const QUOTA_NAMES: [&str; 20] = [
     "cpu",
     "memory",
     "ephemeral-storage",
@@ -71,88 +72,95 @@ const QUOTA_NAMES: [&str; 22] = [
     "configmaps",
     "services.nodeports",
     "services.loadbalancers",
-    "storage",
-    "count",
     "serviceaccounts",
 ];
 
-/// Resources that come in whole numbers.
-const COUNTED: [&str; 10] = [
-    "pods",
-    "resourcequotas",
-    "services",
-    "replicationcontrollers",
-    "secrets",
-    "configmaps",
-    "persistentvolumeclaims",
-    "services.nodeports",
-    "services.loadbalancers",
-    "serviceaccounts",
-];
+fn is_quota_name(name: &str) -> bool {
+    QUOTA_NAMES.contains(&name) || name.starts_with("hugepages-") || name.starts_with("requests.hugepages-")
+}
 
 pub(crate) fn quota(errs: &mut Errors, obj: &Value) {
     let (spec, path) = spec_of(obj);
-    let mut names_seen: Vec<&str> = Vec::new();
-    for (name, amount) in amounts(spec, "hard") {
-        let at = path.child("hard").key(name);
-        names_seen.push(name);
-        invalid_all(errs, &at, name.clone(), names::qualified_name(name));
-        let huge = name.starts_with("hugepages-") || name.starts_with("requests.hugepages-");
-        if !name.contains('/') && !QUOTA_NAMES.contains(&name.as_str()) && !huge {
-            errs.push(FieldError::invalid(&at, name.clone(), "must be a standard resource for quota"));
-        }
-        if amount.sign() == Ordering::Less {
-            errs.push(FieldError::invalid(&at, amount.to_string(), NEGATIVE));
-        }
-        if COUNTED.contains(&name.as_str()) && !amount.is_integer() {
-            errs.push(FieldError::invalid(&at, amount.to_string(), "must be an integer"));
-        }
-    }
-    scopes(errs, spec, &names_seen, &path);
+    quota_amounts(errs, spec, "hard", &path);
+    let resources: Vec<&str> = entries(spec, "hard").map(|(name, _)| name).filter(|name| is_quota_name(name)).collect();
+    scopes(errs, spec, &resources, &path);
 }
 
+pub(crate) fn quota_status(errs: &mut Errors, obj: &Value) {
+    for key in ["hard", "used"] {
+        quota_amounts(errs, field(obj, "status"), key, &Path::new("status"));
+    }
+}
+
+fn quota_amounts(errs: &mut Errors, holder: &Value, key: &str, path: &Path) {
+    for (name, amount) in entries(holder, key) {
+        let at = path.child(key).key(name);
+        invalid_all(errs, &at, name, names::qualified_name(name));
+        if !name.contains('/') && !is_quota_name(name) {
+            errs.push(FieldError::invalid(&at, name, "must be a standard resource for quota"));
+        }
+        resources::amount(errs, name, amount, &at);
+    }
+}
+
+const SCOPES: [&str; 7] = [
+    "Terminating",
+    "NotTerminating",
+    "BestEffort",
+    "NotBestEffort",
+    "PriorityClass",
+    "CrossNamespacePodAffinity",
+    "VolumeAttributesClass",
+];
+
 fn scopes(errs: &mut Errors, spec: &Value, resources: &[&str], path: &Path) {
-    let resources: Vec<_> = resources.iter().filter(|resource| QUOTA_NAMES.contains(resource)).collect();
+    // Once for each scope, however often it is repeated.
+    let unfit: HashSet<&str> =
+        SCOPES.into_iter().filter(|scope| resources.iter().any(|resource| !scope_fits(scope, resource))).collect();
     let at = path.child("scopes");
     let all: Vec<&str> = list(spec, "scopes").iter().filter_map(Value::as_str).collect();
-    let known = [
-        "Terminating",
-        "NotTerminating",
-        "BestEffort",
-        "NotBestEffort",
-        "PriorityClass",
-        "CrossNamespacePodAffinity",
-        "VolumeAttributesClass",
-    ];
     for scope in &all {
-        if !known.contains(scope) {
+        if !SCOPES.contains(scope) {
             invalid_among(errs, &at, list(spec, "scopes"), "unsupported scope");
         }
-        for resource in &resources {
-            if !scope_fits(scope, resource) {
-                invalid_among(errs, &at, list(spec, "scopes"), "unsupported scope applied to resource");
-            }
+        if unfit.contains(scope) {
+            invalid_among(errs, &at, list(spec, "scopes"), "unsupported scope applied to resource");
         }
     }
-    for (one, other) in [("BestEffort", "NotBestEffort"), ("Terminating", "NotTerminating")] {
-        if all.contains(&one) && all.contains(&other) {
-            invalid_among(errs, &at, list(spec, "scopes"), "conflicting scopes");
-        }
+    if conflict(&all.into_iter().collect()) {
+        invalid_among(errs, &at, list(spec, "scopes"), "conflicting scopes");
     }
+    scope_selector(errs, spec, &unfit, path);
+}
+
+fn conflict(scopes: &HashSet<&str>) -> bool {
+    [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]]
+        .iter()
+        .any(|pair| pair.iter().all(|scope| scopes.contains(scope)))
+}
+
+/// `unfit` has the scopes that do not apply to all of the quota's resources.
+fn scope_selector(errs: &mut Errors, spec: &Value, unfit: &HashSet<&str>, path: &Path) {
     let at = path.child("scopeSelector").child("matchExpressions");
     let expressions = meta::list_at(spec, &["scopeSelector", "matchExpressions"]);
-    for (i, expression) in expressions.iter().enumerate() {
-        let at = at.index(i);
+    let scopes = texts(expressions, "scopeName");
+    if !scopes.is_disjoint(unfit) {
+        invalid_among(errs, &at, expressions, "unsupported scope applied to resource");
+    }
+    if conflict(&scopes) {
+        invalid_among(errs, &at, expressions, "conflicting scopes");
+    }
+    for expression in expressions {
         let (scope, operator) = (text(expression, "scopeName"), text(expression, "operator"));
-        if !known.contains(&scope) {
+        if !SCOPES.contains(&scope) {
             errs.push(FieldError::invalid(at.child("scopeName"), scope, "unsupported scope"));
         }
         let values = list(expression, "values");
         if !["PriorityClass", "VolumeAttributesClass"].contains(&scope)
             && operator != "Exists"
-            && known.contains(&scope)
+            && SCOPES.contains(&scope)
         {
-            let detail = "must be 'Exist' when scope is any of ResourceQuotaScopeTerminating, \
+            let detail = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, \
                           ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, \
                           ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
             errs.push(FieldError::invalid(at.child("operator"), operator, detail));
@@ -180,16 +188,7 @@ fn scope_fits(scope: &str, resource: &str) -> bool {
         "Terminating" | "NotTerminating" | "NotBestEffort" | "PriorityClass" | "CrossNamespacePodAffinity" => {
             matches!(
                 resource,
-                "pods"
-                    | "cpu"
-                    | "memory"
-                    | "requests.cpu"
-                    | "requests.memory"
-                    | "limits.cpu"
-                    | "limits.memory"
-                    | "ephemeral-storage"
-                    | "requests.ephemeral-storage"
-                    | "limits.ephemeral-storage"
+                "pods" | "cpu" | "memory" | "requests.cpu" | "requests.memory" | "limits.cpu" | "limits.memory"
             )
         }
         _ => true,
@@ -231,9 +230,28 @@ pub(crate) fn limit_range(errs: &mut Errors, obj: &Value) {
         let has = |key: &str| meta::at(limit, &[key, "storage"]).is_some();
         if kind == "PersistentVolumeClaim" && !has("min") && !has("max") {
             let detail = "either minimum or maximum storage value is required, but neither was provided";
-            errs.push(FieldError::required(&at, detail));
+            errs.push(FieldError::required(at.child("limits"), detail));
         }
+        limit_names(errs, limit, &at);
         limit_amounts(errs, limit, &at);
+    }
+}
+
+fn limit_names(errs: &mut Errors, limit: &Value, path: &Path) {
+    let kind = text(limit, "type");
+    let keys = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
+    for key in keys.into_iter().filter(|key| kind != "Pod" || !key.starts_with("default")) {
+        for (name, _) in entries(limit, key) {
+            let at = path.child(key).key(name);
+            if matches!(kind, "Pod" | "Container") {
+                resources::resource_name(errs, name, &at);
+                continue;
+            }
+            invalid_all(errs, &at, name, names::qualified_name(name));
+            if !name.contains('/') && name != "storage" && !is_quota_name(name) {
+                errs.push(FieldError::invalid(&at, name, "must be a standard resource type or fully qualified"));
+            }
+        }
     }
 }
 
@@ -262,6 +280,12 @@ fn limit_amounts(errs: &mut Errors, limit: &Value, path: &Path) {
                 let detail = format!("{lesser_name} value {lesser} is greater than {greater_name} value {greater}");
                 errs.push(FieldError::invalid(path.child(field).key(name), value.to_string(), detail));
             }
+        }
+        if let (Some(default), Some(request), false) = (default, request, resources::can_overcommit(name))
+            && default != request
+        {
+            let detail = format!("default value {default} must equal to defaultRequest value {request} in {name}");
+            errs.push(FieldError::invalid(path.child("defaultRequest").key(name), request.to_string(), detail));
         }
         let Some(ratio) = of("maxLimitRequestRatio") else { continue };
         let at = path.child("maxLimitRequestRatio").key(name);

@@ -21,7 +21,9 @@ pub(crate) fn role(errs: &mut Errors, obj: &Value, namespaced: bool) {
             ));
         }
         for (i, selector) in selectors.iter().enumerate() {
-            super::selectors::label_selector(errs, selector, &at.index(i));
+            if super::selectors::parsed_selector(errs, selector, &at.index(i)).is_none() {
+                errs.push(FieldError::invalid(at.index(i), selector.clone(), "invalid label selector"));
+            }
         }
     }
 }

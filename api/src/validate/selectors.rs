@@ -1,8 +1,9 @@
 //! Selectors inside objects: of labels, of nodes.
 
-use super::check::{Errors, Path, invalid_all, list, text};
+use super::check::{Errors, Path, indexed, invalid_all, list, strings, text};
 use super::error::FieldError;
 use crate::meta::{self, names};
+use crate::selector::LabelSelector;
 use serde_json::Value;
 
 /// A `LabelSelector` object.
@@ -10,30 +11,35 @@ pub(crate) fn label_selector(errs: &mut Errors, selector: &Value, path: &Path) {
     super::metadata::labels(errs, meta::map_at(selector, &["matchLabels"]), &path.child("matchLabels"));
     for (i, term) in list(selector, "matchExpressions").iter().enumerate() {
         let at = path.child("matchExpressions").index(i);
-        let values = list(term, "values");
-        match text(term, "operator") {
-            "In" | "NotIn" => {
-                if values.is_empty() {
-                    errs.push(FieldError::required(
-                        at.child("values"),
-                        "must be specified when `operator` is 'In' or 'NotIn'",
-                    ));
-                }
+        label_requirement(errs, term, &at);
+    }
+}
+
+/// One of the `matchExpressions` of a label selector.
+pub(crate) fn label_requirement(errs: &mut Errors, term: &Value, at: &Path) {
+    let values = list(term, "values");
+    match text(term, "operator") {
+        "In" | "NotIn" => {
+            if values.is_empty() {
+                errs.push(FieldError::required(
+                    at.child("values"),
+                    "must be specified when `operator` is 'In' or 'NotIn'",
+                ));
             }
-            "Exists" | "DoesNotExist" => {
-                if !values.is_empty() {
-                    let detail = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
-                    errs.push(FieldError::forbidden(at.child("values"), detail));
-                }
+        }
+        "Exists" | "DoesNotExist" => {
+            if !values.is_empty() {
+                let detail = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
+                errs.push(FieldError::forbidden(at.child("values"), detail));
             }
-            other => errs.push(FieldError::invalid(at.child("operator"), other, "not a valid selector operator")),
         }
-        let key = text(term, "key");
-        invalid_all(errs, &at.child("key"), key, names::qualified_name(key));
-        for (j, value) in values.iter().enumerate() {
-            let value = value.as_str().unwrap_or_default();
-            invalid_all(errs, &at.child("values").index(j), value, names::label_value(value));
-        }
+        other => errs.push(FieldError::invalid(at.child("operator"), other, "not a valid selector operator")),
+    }
+    let key = text(term, "key");
+    invalid_all(errs, &at.child("key"), key, names::qualified_name(key));
+    for (j, value) in values.iter().enumerate() {
+        let value = value.as_str().unwrap_or_default();
+        invalid_all(errs, &at.child("values").index(j), value, names::label_value(value));
     }
 }
 
@@ -47,6 +53,11 @@ pub(crate) fn node_selector(errs: &mut Errors, selector: &Value, path: &Path) {
     }
     for (i, term) in terms.iter().enumerate() {
         node_selector_term(errs, term, &at.index(i));
+        for (requirement, at) in indexed(term, "matchExpressions", &at.index(i)) {
+            for (j, value) in strings(requirement, "values").enumerate() {
+                invalid_all(errs, &at.child("values").index(j), value, names::label_value(value));
+            }
+        }
     }
 }
 
@@ -72,6 +83,10 @@ pub(crate) fn node_selector_term(errs: &mut Errors, term: &Value, path: &Path) {
         let key = text(requirement, "key");
         if key != "metadata.name" {
             errs.push(FieldError::invalid(at.child("key"), key, "not a valid field selector key"));
+            continue;
+        }
+        for (j, name) in strings(requirement, "values").enumerate() {
+            invalid_all(errs, &at.child("values").index(j), name, names::dns1123_subdomain(name));
         }
     }
 }
@@ -101,4 +116,11 @@ fn requirement_shape(errs: &mut Errors, requirement: &Value, at: &Path) {
         }
         other => errs.push(FieldError::invalid(at.child("operator"), other, "not a valid selector operator")),
     }
+}
+
+/// As [`label_selector`], and returns the selector if it is valid.
+pub(crate) fn parsed_selector(errs: &mut Errors, selector: &Value, path: &Path) -> Option<LabelSelector> {
+    let before = errs.len();
+    label_selector(errs, selector, path);
+    LabelSelector::from_json(selector).ok().filter(|_| errs.len() == before)
 }

@@ -1,8 +1,8 @@
 //! Services, and the endpoints behind them.
 
 use super::check::{
-    Errors, NEGATIVE, Path, int, invalid_all, list, one_of, one_of_if_set, port_number_or_name, required,
-    required_one_of, shown, some, text,
+    Errors, Format, IMMUTABLE, NEGATIVE, Path, at_most, formatted, indexed, int, invalid_all, list, one_of,
+    one_of_if_set, port_number_or_name, required_one_of, shown, some, text,
 };
 use super::error::FieldError;
 use super::metadata;
@@ -319,6 +319,11 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
             "may not change once set",
         ));
     }
+    let checks_health =
+        |spec: &Value| text(spec, "type") == "LoadBalancer" && text(spec, "externalTrafficPolicy") == "Local";
+    if checks_health(now) && checks_health(was) && int(now, "healthCheckNodePort") != int(was, "healthCheckNodePort") {
+        errs.push(FieldError::forbidden(path.child("healthCheckNodePort"), IMMUTABLE));
+    }
 }
 
 pub(crate) fn status(errs: &mut Errors, obj: &Value) {
@@ -336,6 +341,9 @@ pub(crate) fn status(errs: &mut Errors, obj: &Value) {
         }
         if !ip.is_empty() && some(entry, "ipMode").is_none() {
             errs.push(FieldError::required(at.child("ipMode"), "must be specified when `ip` is set"));
+        }
+        if ip.is_empty() && some(entry, "ipMode").is_some() {
+            errs.push(FieldError::forbidden(at.child("ipMode"), "may not be specified when `ip` is not set"));
         }
         one_of_if_set(errs, entry, "ipMode", &at, &["Proxy", "VIP"]);
         if !host.is_empty() {
@@ -414,8 +422,7 @@ pub(crate) fn endpoint_slice(errs: &mut Errors, obj: &Value) {
             errs.push(FieldError::too_many(at.child("addresses"), addresses.len(), ENDPOINT_ADDRESSES_MAX));
         }
         for (j, address) in addresses.iter().enumerate() {
-            let (address, at) = (address.as_str().unwrap_or_default(), at.child("addresses").index(j));
-            slice_address(errs, address, family, &at);
+            slice_address(errs, address.as_str().unwrap_or_default(), family, &at.child("addresses"), j);
         }
         if let Some(node) = some(endpoint, "nodeName").and_then(Value::as_str) {
             invalid_all(errs, &at.child("nodeName"), node, names::dns1123_subdomain(node));
@@ -423,31 +430,39 @@ pub(crate) fn endpoint_slice(errs: &mut Errors, obj: &Value) {
         if let Some(host) = some(endpoint, "hostname").and_then(Value::as_str) {
             invalid_all(errs, &at.child("hostname"), host, names::dns1123_label(host));
         }
-        for (j, zone) in meta::list_at(endpoint, &["hints", "forZones"]).iter().enumerate() {
-            let at = at.child("hints").child("forZones").index(j);
-            required(errs, zone, "name", &at);
+        if let Some(all) = some(endpoint, "hints") {
+            hints(errs, all, &at.child("hints"));
         }
     }
     slice_ports(errs, obj);
 }
 
-fn slice_address(errs: &mut Errors, address: &str, family: &str, at: &Path) {
+fn hints(errs: &mut Errors, hints: &Value, path: &Path) {
+    const HINTS_MAX: usize = 8;
+    for (key, format) in [("forZones", names::label_value as Format), ("forNodes", names::dns1123_subdomain)] {
+        at_most(errs, hints, key, path, HINTS_MAX);
+        let mut seen = HashSet::new();
+        for (hint, at) in indexed(hints, key, path).filter(|_| list(hints, key).len() <= HINTS_MAX) {
+            if !seen.insert(text(hint, "name")) {
+                errs.push(FieldError::duplicate(at.child("name"), text(hint, "name")));
+            }
+            formatted(errs, hint, "name", &at, format);
+        }
+    }
+}
+
+fn slice_address(errs: &mut Errors, address: &str, family: &str, path: &Path, index: usize) {
+    let at = &path.index(index);
     match family {
         "IPv4" | "IPv6" => {
-            let ok = match address.parse::<IpAddr>() {
-                Ok(IpAddr::V4(_)) => family == "IPv4",
-                Ok(IpAddr::V6(_)) => family == "IPv6",
-                Err(_) => false,
-            };
-            if !ok {
-                let detail =
-                    if family == "IPv4" { "must be a valid IPv4 address" } else { "must be a valid IPv6 address" };
-                let detail =
-                    if names::ip(address).is_empty() { detail.to_string() } else { names::ip(address).remove(0) };
-                errs.push(FieldError::invalid(at, address, detail));
-            } else {
-                non_special_ip(errs, address, at);
+            let problems = names::ip(address);
+            if !problems.is_empty() {
+                return invalid_all(errs, at, address, problems);
             }
+            if address.contains(':') != (family == "IPv6") {
+                errs.push(FieldError::invalid(path, address, format!("must be an {family} address")));
+            }
+            non_special_ip(errs, address, at);
         }
         "FQDN" => {
             let bare = address.strip_suffix('.').unwrap_or(address);

@@ -1,72 +1,194 @@
 //! Where volumes come from, as far as pods and persistent volumes name it in the same way.
 
 use super::check::{
-    Errors, Path, int, invalid_all, list, local_descending_path, no_backsteps, one_of_if_set, required, text,
+    Errors, Path, entries, flag, formatted_if_set, formatted_or_empty, in_range, invalid_all, list,
+    local_descending_path, no_backsteps, one_of_if_set, required, some, text,
 };
 use super::error::FieldError;
 use crate::meta::names;
+use regex::Regex;
 use serde_json::Value;
+use std::sync::LazyLock;
 
 const HOST_PATH_TYPES: [&str; 8] =
     ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
 
-/// Sources that persistent volumes have too.
-pub(crate) fn plain_source(errs: &mut Errors, kind: &str, source: &Value, at: &Path) {
-    let mut need = |keys: &[&str]| {
-        for key in keys {
-            required(errs, source, key, at);
-        }
+/// The error for a second source in the volume at `path`.
+pub(crate) fn one_too_many(kind: &str, path: &Path) -> FieldError {
+    // Upstream's spelling, which clients see.
+    let name = match kind {
+        "cephfs" => "cephFS",
+        "downwardAPI" => "downwarAPI",
+        other => other,
     };
+    FieldError::forbidden(path.child(name), "may not specify more than 1 volume type")
+}
+
+/// A source that both pods and PersistentVolumes can have. `path` is that of the volume.
+pub(crate) fn plain_source(errs: &mut Errors, kind: &str, source: &Value, path: &Path, is_persistent: bool) {
+    let at = &path.child(if kind == "gcePersistentDisk" { "persistentDisk" } else { kind });
+    for key in required_fields(kind) {
+        required(errs, source, key, at);
+    }
+    if matches!(kind, "rbd" | "cephfs") && list(source, "monitors").is_empty() {
+        errs.push(FieldError::required(at.child("monitors"), ""));
+    }
+    if let ("cinder" | "storageos", Some(secret)) = (kind, some(source, "secretRef")) {
+        for key in &["name", "namespace"][..1 + usize::from(is_persistent)] {
+            required(errs, secret, key, &at.child("secretRef"));
+        }
+    }
     match kind {
-        "hostPath" => {
-            if required(errs, source, "path", at) {
-                no_backsteps(errs, text(source, "path"), &at.child("path"));
-            }
+        "hostPath" if !text(source, "path").is_empty() => {
+            no_backsteps(errs, text(source, "path"), &at.child("path"));
             one_of_if_set(errs, source, "type", at, &HOST_PATH_TYPES);
         }
-        "nfs" => {
-            need(&["server", "path"]);
-            let target = text(source, "path");
-            if !target.is_empty() && !target.starts_with('/') {
-                errs.push(FieldError::invalid(at.child("path"), target, "must be an absolute path"));
+        "nfs" if text(source, "path").starts_with(|first| first != '/') => {
+            errs.push(FieldError::invalid(at.child("path"), text(source, "path"), "must be an absolute path"));
+        }
+        "gitRepo" => local_descending_path(errs, text(source, "directory"), &at.child("directory")),
+        "gcePersistentDisk" | "awsElasticBlockStore" => in_range(errs, source, "partition", at, 0..=255),
+        "iscsi" => iscsi(errs, source, at, is_persistent),
+        "fc" => fibre_channel(errs, source, at),
+        "flocker" => flocker(errs, source, at),
+        "quobyte" => quobyte(errs, source, at),
+        "azureDisk" => azure_disk(errs, source, at),
+        "glusterfs" => formatted_if_set(errs, source, "endpointsNamespace", at, names::dns1123_label),
+        "azureFile" if some(source, "secretNamespace").is_some() => {
+            required(errs, source, "secretNamespace", at);
+        }
+        "storageos" => {
+            formatted_or_empty(errs, source, "volumeName", at, names::dns1123_label);
+            formatted_or_empty(errs, source, "volumeNamespace", at, names::dns1123_label);
+        }
+        "flexVolume" => {
+            for (key, _) in entries(source, "options") {
+                let domain = format!(".{}", key.split('/').next().unwrap_or_default().to_lowercase());
+                if domain.ends_with(".kubernetes.io") || domain.ends_with(".k8s.io") {
+                    errs.push(FieldError::invalid(
+                        at.child("options").key(key),
+                        key,
+                        "kubernetes.io and k8s.io namespaces are reserved",
+                    ));
+                }
             }
         }
-        "gitRepo" => {
-            need(&["repository"]);
-            local_descending_path(errs, text(source, "directory"), &at.child("directory"));
-        }
-        "gcePersistentDisk" => need(&["pdName"]),
-        "awsElasticBlockStore" | "cinder" => need(&["volumeID"]),
-        "iscsi" => {
-            need(&["targetPortal", "iqn"]);
-            let lun = int(source, "lun").unwrap_or(0);
-            if !(0..=255).contains(&lun) {
-                errs.push(FieldError::invalid(at.child("lun"), lun, "must be between 0 and 255, inclusive"));
-            }
-        }
-        "glusterfs" => need(&["endpoints", "path"]),
-        "rbd" => {
-            if list(source, "monitors").is_empty() {
-                errs.push(FieldError::required(at.child("monitors"), ""));
-            }
-            required(errs, source, "image", at);
-        }
-        "cephfs" if list(source, "monitors").is_empty() => {
-            errs.push(FieldError::required(at.child("monitors"), ""));
-        }
-        "quobyte" => need(&["registry", "volume"]),
-        "azureFile" => need(&["secretName", "shareName"]),
-        "azureDisk" => {
-            need(&["diskName", "diskURI"]);
-            one_of_if_set(errs, source, "cachingMode", at, &["None", "ReadOnly", "ReadWrite"]);
-        }
-        "vsphereVolume" => need(&["volumePath"]),
-        "photonPersistentDisk" => need(&["pdID"]),
-        "portworxVolume" => need(&["volumeID"]),
-        "flexVolume" => need(&["driver"]),
-        "storageos" => need(&["volumeName"]),
-        "scaleIO" => need(&["gateway", "system", "volumeName"]),
         _ => {}
+    }
+}
+
+fn required_fields(kind: &str) -> &'static [&'static str] {
+    match kind {
+        "hostPath" => &["path"],
+        "nfs" => &["server", "path"],
+        "gitRepo" => &["repository"],
+        "gcePersistentDisk" => &["pdName"],
+        "awsElasticBlockStore" | "cinder" | "portworxVolume" => &["volumeID"],
+        "iscsi" => &["targetPortal", "iqn"],
+        "glusterfs" => &["endpoints", "path"],
+        "rbd" => &["image"],
+        "quobyte" => &["registry", "volume"],
+        "azureFile" => &["secretName", "shareName"],
+        "azureDisk" => &["diskName", "diskURI"],
+        "vsphereVolume" => &["volumePath"],
+        "photonPersistentDisk" => &["pdID"],
+        "flexVolume" => &["driver"],
+        "storageos" => &["volumeName"],
+        "scaleIO" => &["gateway", "system", "volumeName"],
+        _ => &[],
+    }
+}
+
+pub(crate) const ISCSI_NAME_TOO_LONG: &str =
+    "<volume name>:<iscsi.targetPortal> must be at most 64 characters if iscsi.initiatorName is specified";
+
+pub(crate) fn is_iscsi_name_too_long(volume: &str, source: &Value) -> bool {
+    some(source, "initiatorName").is_some() && volume.len() + 1 + text(source, "targetPortal").len() > 64
+}
+
+/// An iSCSI name (RFC 3720, section 3.2.6.3, and RFC 3980).
+fn iscsi_name(name: &str) -> Vec<String> {
+    static FORM: LazyLock<Option<Regex>> = LazyLock::new(|| {
+        Regex::new(
+            r"^(iqn\.[0-9]{4}-[0-9]{2}\.[[:alnum:].-]+:[^,;*&$|[:space:]]+|eui.[[:alnum:]]{16}|naa.[[:alnum:]]{32})$",
+        )
+        .ok()
+    });
+    let is_valid = FORM.as_ref().is_some_and(|form| form.is_match(name));
+    if is_valid { Vec::new() } else { vec!["must be valid format starting with iqn, eui, or naa".into()] }
+}
+
+fn iscsi(errs: &mut Errors, source: &Value, at: &Path, is_persistent: bool) {
+    formatted_or_empty(errs, source, "iqn", at, iscsi_name);
+    in_range(errs, source, "lun", at, 0..=255);
+    match some(source, "secretRef") {
+        None if flag(source, "chapAuthDiscovery") || flag(source, "chapAuthSession") => {
+            errs.push(FieldError::required(at.child("secretRef"), ""));
+        }
+        Some(secret) if is_persistent => {
+            required(errs, secret, "name", &at.child("secretRef"));
+        }
+        _ => {}
+    }
+    if let Some(name) = some(source, "initiatorName").and_then(Value::as_str) {
+        invalid_all(errs, &at.child("initiatorname"), name, iscsi_name(name));
+    }
+}
+
+fn fibre_channel(errs: &mut Errors, source: &Value, at: &Path) {
+    let has_targets = !list(source, "targetWWNs").is_empty();
+    if has_targets != list(source, "wwids").is_empty() {
+        errs.push(FieldError::required(
+            at.child("targetWWNs"),
+            "must specify either targetWWNs or wwids, but not both",
+        ));
+    }
+    if has_targets && some(source, "lun").is_none() {
+        errs.push(FieldError::required(at.child("lun"), "lun is required if targetWWNs is specified"));
+    } else if has_targets {
+        in_range(errs, source, "lun", at, 0..=255);
+    }
+}
+
+fn flocker(errs: &mut Errors, source: &Value, at: &Path) {
+    let name = text(source, "datasetName");
+    if name.is_empty() == text(source, "datasetUUID").is_empty() {
+        errs.push(FieldError::required(at, "exactly one of datasetName and datasetUUID is required"));
+    }
+    if name.contains('/') {
+        errs.push(FieldError::invalid(at.child("datasetName"), name, "must not contain '/'"));
+    }
+}
+
+fn quobyte(errs: &mut Errors, source: &Value, at: &Path) {
+    let registry = text(source, "registry");
+    let has_port =
+        |pair: &str| pair.rsplit_once(':').is_some_and(|(host, _)| !host.contains(':') || host.ends_with(']'));
+    if registry.is_empty() {
+        return;
+    }
+    if text(source, "tenant").len() > 64 {
+        errs.push(FieldError::too_long(at.child("tenant"), 64));
+    } else if !registry.split(',').all(has_port) {
+        errs.push(FieldError::invalid(
+            at.child("registry"),
+            registry,
+            "must be a host:port pair or multiple pairs separated by commas",
+        ));
+    }
+}
+
+fn azure_disk(errs: &mut Errors, source: &Value, at: &Path) {
+    one_of_if_set(errs, source, "cachingMode", at, &["None", "ReadOnly", "ReadWrite"]);
+    one_of_if_set(errs, source, "kind", at, &["Dedicated", "Managed", "Shared"]);
+    let (uri, prefix) =
+        (text(source, "diskURI"), if text(source, "kind") == "Managed" { "/subscriptions/" } else { "https://" });
+    if !uri.is_empty() && !uri.starts_with(prefix) {
+        errs.push(FieldError::invalid(
+            at.child("diskURI"),
+            uri,
+            format!("must start with {prefix} for this kind of disk"),
+        ));
     }
 }
 

@@ -1,11 +1,16 @@
 //! Volumes, claims and classes.
 
-use super::check::{Errors, Path, invalid_all, list, one_of_if_set, required, some, text};
+use super::check::{
+    Errors, NEGATIVE, Path, at_most, entries, field, formatted, formatted_or_empty, immutable, indexed, invalid_all,
+    list, no_backsteps, one_of_if_set, quantity, required, required_formatted, some, strings, text,
+};
 use super::error::FieldError;
+use super::sources;
 use crate::meta::{self, names};
 use crate::quantity::Quantity;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
 
 const ACCESS_MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 const NOT_POSITIVE: &str = "must be greater than zero";
@@ -44,11 +49,29 @@ pub(crate) fn claim_spec(errs: &mut Errors, spec: &Value, path: &Path) {
         invalid_all(errs, &path.child("storageClassName"), class, names::dns1123_subdomain(class));
     }
     one_of_if_set(errs, spec, "volumeMode", path, &["Block", "Filesystem"]);
+    formatted_or_empty(errs, spec, "volumeAttributesClassName", path, names::dns1123_subdomain);
+    data_sources(errs, spec, path);
+}
+
+fn data_sources(errs: &mut Errors, spec: &Value, path: &Path) {
+    if let (Some(source), Some(reference)) = (some(spec, "dataSource"), some(spec, "dataSourceRef")) {
+        if !text(reference, "namespace").is_empty() {
+            errs.push(FieldError::invalid(
+                path,
+                source.clone(),
+                "dataSource may not be specified when dataSourceRef.namespace is specified",
+            ));
+        } else if ["apiGroup", "kind", "name"].iter().any(|key| some(source, key) != some(reference, key)) {
+            errs.push(FieldError::invalid(path, source.clone(), "dataSource must match dataSourceRef"));
+        }
+    }
     for source in ["dataSource", "dataSourceRef"] {
         if let Some(found) = some(spec, source) {
             let at = path.child(source);
             required(errs, found, "name", &at);
             required(errs, found, "kind", &at);
+            formatted_or_empty(errs, found, "apiGroup", &at, names::dns1123_subdomain);
+            formatted_or_empty(errs, found, "namespace", &at, names::dns1123_label);
             if text(found, "apiGroup").is_empty() && text(found, "kind") != "PersistentVolumeClaim" {
                 let detail = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
                 errs.push(FieldError::invalid(&at, text(found, "kind"), detail));
@@ -61,47 +84,94 @@ pub(crate) fn claim(errs: &mut Errors, obj: &Value) {
     claim_spec(errs, obj.get("spec").unwrap_or(&Value::Null), &Path::new("spec"));
 }
 
-/// A bound claim may only grow.
+/// A claim may get a volume and a class once. A bound claim may also change its size and attributes class.
 pub(crate) fn claim_update(errs: &mut Errors, new: &Value, old: &Value) {
-    let part = |obj: &Value| {
-        let mut spec = meta::map_at(obj, &["spec"]).cloned().unwrap_or_default();
-        spec.shift_remove("volumeAttributesClassName");
-        if meta::str_at(old, &["spec", "volumeName"]).is_empty() {
+    let (spec, was, status) = (field(new, "spec"), field(old, "spec"), field(old, "status"));
+    if ["dataSource", "dataSourceRef"].iter().any(|key| some(field(was, key), "apiGroup").is_some()) {
+        // The group is immutable, and may be older than the rule for its format.
+        errs.retain(|error| !error.field.ends_with(".apiGroup"));
+    }
+    let is_bound = text(status, "phase") == "Bound";
+    let fixed = |spec: &Value| {
+        let mut spec = spec.as_object().cloned().unwrap_or_default();
+        if text(was, "volumeName").is_empty() {
             spec.shift_remove("volumeName");
         }
-        if let Some(requests) =
-            spec.get_mut("resources").and_then(|r| r.get_mut("requests")).and_then(Value::as_object_mut)
-        {
-            requests.shift_remove("storage");
+        if some(was, "storageClassName").is_none() {
+            spec.shift_remove("storageClassName");
+        }
+        if is_bound {
+            spec.shift_remove("volumeAttributesClassName");
+            let requests = spec.get_mut("resources").and_then(|r| r.get_mut("requests")).and_then(Value::as_object_mut);
+            requests.map(|requests| requests.shift_remove("storage"));
         }
         spec
     };
-    if part(new) != part(old) {
+    if fixed(spec) != fixed(was) {
         let detail =
             "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
         errs.push(FieldError::forbidden("spec", detail));
     }
-    let size =
-        |obj: &Value| meta::at(obj, &["spec", "resources", "requests", "storage"]).and_then(Quantity::from_value);
-    if let (Some(now), Some(was)) = (size(new), size(old))
-        && now != was
+    // A request may be lowered again to recover from a failed expansion.
+    let size = |spec: &Value| quantity(field(field(spec, "resources"), "requests"), "storage").unwrap_or_default();
+    if size(spec) < size(was) && size(spec) <= quantity(field(status, "capacity"), "storage").unwrap_or_default() {
+        errs.push(FieldError::forbidden(
+            "spec.resources.requests.storage",
+            "field can not be less than status.capacity",
+        ));
+    }
+    immutable(errs, spec, was, "volumeMode", &Path::new(""));
+    let class = "volumeAttributesClassName";
+    if some(spec, class) != some(was, class)
+        && text(spec, class).is_empty()
+        && some(status, "currentVolumeAttributesClassName").is_some()
     {
-        if meta::str_at(old, &["status", "phase"]) != "Bound" {
-            let detail = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
-            errs.push(FieldError::forbidden("spec", detail));
-        } else if now < was {
-            errs.push(FieldError::forbidden(
-                "spec.resources.requests.storage",
-                "field can not be less than previous value",
+        errs.push(FieldError::forbidden(
+            format!("spec.{class}"),
+            "may not be removed once status.currentVolumeAttributesClassName is set",
+        ));
+    }
+}
+
+pub(crate) fn claim_status(errs: &mut Errors, obj: &Value) {
+    const RESIZE_STATES: [&str; 5] = [
+        "ControllerResizeInProgress",
+        "ControllerResizeInfeasible",
+        "NodeResizeInProgress",
+        "NodeResizeInfeasible",
+        "NodeResizePending",
+    ];
+    let (status, path) = (field(obj, "status"), Path::new("status"));
+    let is_valid_name = |errs: &mut Errors, key: &str, name: &str| {
+        let mut problems = names::qualified_name(name);
+        if problems.is_empty() && name != "storage" && (!name.contains('/') || name.contains("kubernetes.io/")) {
+            problems.push("must be storage or have a domain".into());
+        }
+        let is_valid = problems.is_empty();
+        invalid_all(errs, &path.child(key), name, problems);
+        is_valid
+    };
+    for key in ["capacity", "allocatedResources"] {
+        for (name, amount) in entries(status, key) {
+            let is_negative = Quantity::from_value(amount).is_some_and(|amount| amount.sign() == Ordering::Less);
+            if (key == "capacity" || is_valid_name(errs, key, name)) && is_negative {
+                errs.push(FieldError::invalid(path.child(key).key(name), amount.clone(), NEGATIVE));
+            }
+        }
+    }
+    for (name, state) in entries(status, "allocatedResourceStatuses") {
+        if is_valid_name(errs, "allocatedResourceStatuses", name) && !RESIZE_STATES.iter().any(|known| state == known) {
+            errs.push(FieldError::not_supported(
+                path.child("allocatedResourceStatuses"),
+                state.clone(),
+                &RESIZE_STATES,
             ));
         }
     }
 }
 
 pub(crate) fn volume(errs: &mut Errors, obj: &Value) {
-    let null = Value::Null;
-    let spec = obj.get("spec").unwrap_or(&null);
-    let path = Path::new("spec");
+    let (spec, path) = (field(obj, "spec"), Path::new("spec"));
     access_modes(errs, spec, &path);
     let capacity = meta::map_at(spec, &["capacity"]).cloned().unwrap_or_default();
     let at = path.child("capacity");
@@ -119,6 +189,9 @@ pub(crate) fn volume(errs: &mut Errors, obj: &Value) {
     }
     one_of_if_set(errs, spec, "persistentVolumeReclaimPolicy", &path, &["Delete", "Recycle", "Retain"]);
     volume_source(errs, spec, &path);
+    if some(spec, "iscsi").is_some_and(|iscsi| sources::is_iscsi_name_too_long(meta::name(obj), iscsi)) {
+        errs.push(FieldError::invalid("spec.iscsi.targetportal", meta::name(obj), sources::ISCSI_NAME_TOO_LONG));
+    }
     if let Some(affinity) = some(spec, "nodeAffinity") {
         match some(affinity, "required") {
             Some(required) => {
@@ -137,81 +210,121 @@ pub(crate) fn volume(errs: &mut Errors, obj: &Value) {
     one_of_if_set(errs, spec, "volumeMode", &path, &["Block", "Filesystem"]);
 }
 
+/// The spec of a volume that a VolumeAttachment carries in place of a PersistentVolume.
+pub(crate) fn inline_volume(errs: &mut Errors, spec: &Value, path: &Path) {
+    const CONTEXT: &str = "in the context of inline volumes";
+    for key in
+        ["claimRef", "capacity", "nodeAffinity", "storageClassName"].into_iter().filter(|key| some(spec, key).is_some())
+    {
+        errs.push(FieldError::forbidden(path.child(key), format!("may not be specified {CONTEXT}")));
+    }
+    if some(spec, "csi").is_none() {
+        errs.push(FieldError::required(path.child("csi"), format!("has to be specified {CONTEXT}")));
+    }
+    access_modes(errs, spec, path);
+    for (key, only) in [("persistentVolumeReclaimPolicy", "Retain"), ("volumeMode", "Filesystem")] {
+        if some(spec, key).is_some_and(|value| value != only) {
+            errs.push(FieldError::forbidden(path.child(key), format!("may only be {only} {CONTEXT}")));
+        }
+    }
+    volume_source(errs, spec, path);
+}
+
+/// The sources in the order in which upstream validates them: of two, the later one is reported.
+const SOURCES: [&str; 22] = [
+    "hostPath",
+    "gcePersistentDisk",
+    "awsElasticBlockStore",
+    "glusterfs",
+    "flocker",
+    "nfs",
+    "rbd",
+    "quobyte",
+    "cephfs",
+    "iscsi",
+    "cinder",
+    "fc",
+    "flexVolume",
+    "azureFile",
+    "vsphereVolume",
+    "photonPersistentDisk",
+    "portworxVolume",
+    "azureDisk",
+    "scaleIO",
+    "local",
+    "storageos",
+    "csi",
+];
+
 fn volume_source(errs: &mut Errors, spec: &Value, path: &Path) {
-    const NOT_SOURCES: [&str; 9] = [
-        "accessModes",
-        "capacity",
-        "claimRef",
-        "mountOptions",
-        "nodeAffinity",
-        "persistentVolumeReclaimPolicy",
-        "storageClassName",
-        "volumeAttributesClassName",
-        "volumeMode",
-    ];
-    let sources = spec.as_object().into_iter().flat_map(Map::iter);
-    let mut found = 0;
-    for (kind, source) in sources.filter(|(k, v)| !NOT_SOURCES.contains(&k.as_str()) && !v.is_null()) {
-        let at = path.child(kind);
-        found += 1;
-        if found > 1 {
-            errs.push(FieldError::forbidden(at, "may not specify more than 1 volume type"));
-            continue;
-        }
-        match kind.as_str() {
-            "local" => {
-                if required(errs, source, "path", &at) {
-                    super::check::no_backsteps(errs, text(source, "path"), &at.child("path"));
-                }
-                if some(spec, "nodeAffinity").is_none() {
-                    errs.push(FieldError::required(path.child("nodeAffinity"), "Local volume requires node affinity"));
-                }
+    let mut given = SOURCES.into_iter().filter_map(|kind| Some((kind, some(spec, kind)?)));
+    match given.next() {
+        None => errs.push(FieldError::required(path, "must specify a volume type")),
+        Some(("local", source)) => {
+            if required(errs, source, "path", &path.child("local")) {
+                no_backsteps(errs, text(source, "path"), &path.child("local.path"));
             }
-            "csi" => {
-                if required(errs, source, "driver", &at) {
-                    super::sources::driver_name(errs, text(source, "driver"), &at.child("driver"));
-                }
-                required(errs, source, "volumeHandle", &at);
+            if some(spec, "nodeAffinity").is_none() {
+                errs.push(FieldError::required(path.child("nodeAffinity"), "Local volume requires node affinity"));
             }
-            _ => super::sources::plain_source(errs, kind, source, &at),
         }
+        Some(("csi", source)) => csi(errs, source, &path.child("csi")),
+        Some((kind, source)) => sources::plain_source(errs, kind, source, path, true),
     }
-    if found == 0 {
-        errs.push(FieldError::required(path, "must specify a volume type"));
-    }
+    errs.extend(given.map(|(kind, _)| sources::one_too_many(kind, path)));
     let path_is_root = meta::str_at(spec, &["hostPath", "path"]) == "/";
     if path_is_root && text(spec, "persistentVolumeReclaimPolicy") == "Recycle" {
         let detail = "may not be 'recycle' for a hostPath mount of '/'";
         errs.push(FieldError::forbidden(path.child("persistentVolumeReclaimPolicy"), detail));
     }
+    if some(spec, "volumeAttributesClassName").is_some() {
+        required_formatted(errs, spec, "volumeAttributesClassName", path, names::dns1123_subdomain);
+        if some(spec, "csi").is_none() {
+            errs.push(FieldError::required(
+                path.child("csi"),
+                "has to be specified when using volumeAttributesClassName",
+            ));
+        }
+    }
+}
+
+fn csi(errs: &mut Errors, source: &Value, at: &Path) {
+    if required(errs, source, "driver", at) {
+        sources::driver_name(errs, text(source, "driver"), &at.child("driver"));
+    }
+    required(errs, source, "volumeHandle", at);
+    for key in
+        ["controllerPublishSecretRef", "controllerExpandSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"]
+    {
+        if let Some(secret) = some(source, key) {
+            required_formatted(errs, secret, "name", &at.child(key), names::dns1123_subdomain);
+            required_formatted(errs, secret, "namespace", &at.child(key), names::dns1123_label);
+        }
+    }
 }
 
 pub(crate) fn volume_update(errs: &mut Errors, new: &Value, old: &Value) {
-    let source = |obj: &Value| {
-        let mut spec = meta::map_at(obj, &["spec"]).cloned().unwrap_or_default();
-        let changes = [
-            "accessModes",
-            "capacity",
-            "claimRef",
-            "mountOptions",
-            "persistentVolumeReclaimPolicy",
-            "storageClassName",
-            "nodeAffinity",
-            "volumeMode",
-            "volumeAttributesClassName",
-        ];
-        spec.retain(|key, _| !changes.contains(&key.as_str()));
-        spec
+    let (spec, was, root) = (field(new, "spec"), field(old, "spec"), Path::new(""));
+    // The secret for expansion may be added later, because older volumes could not have one.
+    let expand_secret = ["csi", "controllerExpandSecretRef"];
+    let is_same = |kind: &str| match (some(spec, kind), some(was, kind)) {
+        (Some(now), Some(before)) if kind == "csi" && meta::at(was, &expand_secret).is_none() => {
+            meta::equal_but(now, before, &expand_secret[1..])
+        }
+        (now, before) => now == before,
     };
-    if source(new) != source(old) {
+    if !SOURCES.into_iter().all(is_same) {
         errs.push(FieldError::forbidden(
             "spec.persistentvolumesource",
             "spec.persistentvolumesource is immutable after creation",
         ));
     }
-    let mode = |obj: &Value| meta::at(obj, &["spec", "volumeMode"]).cloned().unwrap_or(Value::Null);
-    if mode(new) != mode(old) {
-        errs.push(FieldError::invalid("spec.volumeMode", mode(new), super::check::IMMUTABLE));
+    immutable(errs, spec, was, "volumeMode", &root);
+    if some(was, "nodeAffinity").is_some() {
+        immutable(errs, spec, was, "nodeAffinity", &root);
+    }
+    if some(was, "volumeAttributesClassName").is_some() && some(spec, "volumeAttributesClassName").is_none() {
+        errs.push(FieldError::forbidden("spec.volumeAttributesClassName", "may not be removed"));
     }
 }
 
@@ -225,6 +338,14 @@ pub(crate) fn storage_class(errs: &mut Errors, obj: &Value) {
         one_of_if_set(errs, obj, "reclaimPolicy", &root, &["Delete", "Retain"]);
     }
     one_of_if_set(errs, obj, "volumeBindingMode", &root, &["Immediate", "WaitForFirstConsumer"]);
+    parameters(errs, obj, true);
+    // Upstream reports an empty term as a duplicate.
+    let mut terms = BTreeSet::from([BTreeMap::new()]);
+    for (term, at) in indexed(obj, "allowedTopologies", &root) {
+        if !terms.insert(topology_term(errs, term, &at)) {
+            errs.push(FieldError::duplicate(at.child("matchLabelExpressions"), ""));
+        }
+    }
 }
 
 pub(crate) fn storage_class_update(errs: &mut Errors, new: &Value, old: &Value) {
@@ -238,4 +359,39 @@ pub(crate) fn storage_class_update(errs: &mut Errors, new: &Value, old: &Value) 
         }
     }
     super::check::immutable(errs, new, old, "volumeBindingMode", &Path::new(""));
+}
+
+/// Validates a term of `allowedTopologies` and returns it in a form that can be compared.
+fn topology_term<'a>(errs: &mut Errors, term: &'a Value, path: &Path) -> BTreeMap<&'a str, BTreeSet<&'a str>> {
+    let mut all = BTreeMap::new();
+    for (requirement, at) in indexed(term, "matchLabelExpressions", path) {
+        let (key, mut values) = (text(requirement, "key"), BTreeSet::new());
+        if list(requirement, "values").is_empty() {
+            errs.push(FieldError::required(at.child("values"), ""));
+        }
+        for (i, value) in strings(requirement, "values").enumerate() {
+            if !values.insert(value) {
+                errs.push(FieldError::duplicate(at.child("values").index(i), value));
+            }
+        }
+        formatted(errs, requirement, "key", &at, names::qualified_name);
+        if all.insert(key, values).is_some() {
+            errs.push(FieldError::duplicate(at.child("key"), key));
+        }
+    }
+    all
+}
+
+/// The `parameters` of a StorageClass or VolumeAttributesClass.
+pub(crate) fn parameters(errs: &mut Errors, obj: &Value, allows_empty_values: bool) {
+    const COUNT_MAX: usize = 512;
+    const BYTES_MAX: usize = 256 * 1024;
+    at_most(errs, obj, "parameters", &Path::new(""), COUNT_MAX);
+    let all = || entries(obj, "parameters").map(|(key, value)| (key, value.as_str().unwrap_or_default()));
+    if all().any(|(key, value)| key.is_empty() || value.is_empty() && !allows_empty_values) {
+        errs.push(FieldError::invalid("parameters", "", "field can not be empty."));
+    }
+    if all().map(|(key, value)| key.len() + value.len()).sum::<usize>() > BYTES_MAX {
+        errs.push(FieldError::too_long("parameters", BYTES_MAX));
+    }
 }

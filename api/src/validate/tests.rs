@@ -218,3 +218,101 @@ fn what_was_taken_once_may_stay() {
         assert!(!update(&kind, &new, &old).is_empty(), "{plural}: a change is judged");
     }
 }
+
+fn fields(errs: &[FieldError]) -> Vec<&str> {
+    errs.iter().map(|error| error.field.as_str()).collect()
+}
+
+#[test]
+fn pod_host_names_and_search_paths() {
+    let check = |spec: Value, expect: &[&str]| {
+        let (kind, obj) = prepared("", "pods", pod(spec));
+        assert_eq!(fields(&create(&kind, &obj)), expect, "{obj}");
+    };
+    check(json!({"hostnameOverride": "a.example.com"}), &[]);
+    for name in ["a\nb", "", &"a.".repeat(33)[..65]] {
+        check(json!({"hostnameOverride": name}), &["spec.hostnameOverride"]);
+    }
+    for key in ["hostNetwork", "setHostnameAsFQDN"] {
+        check(json!({"hostnameOverride": "a", key: true}), &["spec.hostnameOverride"]);
+    }
+    check(json!({"dnsConfig": {"searches": [".", "_sip._tcp.abc_d.example.com", "a.b."]}}), &[]);
+    check(json!({"dnsConfig": {"searches": ["a_.example.com"]}}), &["spec.dnsConfig.searches[0]"]);
+}
+
+#[test]
+fn pod_defaults() {
+    let spec = |spec: Value| prepared("", "pods", pod(spec)).1["spec"].take();
+    assert_eq!(spec(json!({"terminationGracePeriodSeconds": -5}))["terminationGracePeriodSeconds"], 1);
+    let container = json!({"resources": {"requests": {"memory": "1Mi"}, "limits": {"hugepages-2Mi": "4Mi"}}});
+    let init = json!([{"name": "i", "image": "x", "resources": {"requests": {"memory": "3Mi"}}}]);
+    assert_eq!(
+        spec(json!({"resources": {"limits": {"cpu": "1"}}, "container": container, "initContainers": init}))["resources"],
+        json!({"limits": {"cpu": "1", "hugepages-2Mi": "4Mi"}, "requests": {"cpu": "1", "memory": "3Mi", "hugepages-2Mi": "4Mi"}})
+    );
+    let mut annotated = pod(json!({}));
+    meta::set_annotation(&mut annotated, "container.apparmor.security.beta.kubernetes.io/c", "unconfined");
+    let created = prepared("", "pods", annotated).1;
+    assert_eq!(created["spec"]["containers"][0]["securityContext"], json!({"appArmorProfile": {"type": "Unconfined"}}));
+}
+
+#[test]
+fn mirror_and_app_armor_annotations_cannot_be_added() {
+    let (kind, old) = prepared("", "pods", pod(json!({"nodeName": "n"})));
+    for key in ["kubernetes.io/config.mirror", "container.apparmor.security.beta.kubernetes.io/c"] {
+        let mut new = old.clone();
+        meta::set_annotation(&mut new, key, "unconfined");
+        for validate in [update, status_update] {
+            assert_eq!(fields(&validate(&kind, &new, &old)), [format!("metadata.annotations[{key}]")]);
+            assert_eq!(fields(&validate(&kind, &old, &new)), [format!("metadata.annotations[{key}]")]);
+        }
+    }
+}
+
+#[test]
+fn resize_changes_only_cpu_and_memory_of_pod_and_containers() {
+    let resources = json!({"requests": {"cpu": "1"}});
+    let restarts = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
+    let init = json!([{"name": "i", "image": "x", "resources": resources}, {"name": "r", "image": "x", "resources": resources, "resizePolicy": restarts}]);
+    let spec = json!({"resources": {"requests": {"cpu": "2"}, "limits": {"cpu": "4"}}, "initContainers": init, "container": {"resources": resources}});
+    let (kind, old) = prepared("", "pods", pod(spec));
+    for (pointer, value, expect) in [
+        ("/spec/resources/limits/cpu", json!("3"), &[][..]),
+        ("/spec/initContainers/0/resources/requests/cpu", json!("2"), &[]),
+        ("/spec/initContainers/0/resources/requests/cpu", json!("3"), &["spec.resources.requests[cpu]"]),
+        ("/spec/initContainers/1/resources/requests/cpu", json!("2"), &["spec.initContainers[1]"]),
+        ("/spec/resources", json!(null), &["spec.resources"]),
+        ("/spec/resources/limits", json!({}), &["spec.resources.limits"]),
+        ("/spec/resources/limits", json!({"cpu": "4", "hugepages-2Mi": "2Mi"}), &["spec"]),
+        ("/spec/containers/0/name", json!("d"), &["spec.containers[0].name"]),
+        ("/spec/initContainers", json!([]), &["spec.initContainers"]),
+    ] {
+        let mut new = old.clone();
+        *new.pointer_mut(pointer).expect(pointer) = value.clone();
+        strategy::prepare_for_resize(&kind, &mut new, &old);
+        assert_eq!(fields(&resize(&kind, &new, &old)), expect, "{pointer} = {value}");
+        if expect.is_empty() {
+            assert_eq!(new.pointer(pointer), Some(&value));
+        }
+    }
+}
+
+#[test]
+fn object_stored_before_a_rule_or_default_stays_writable() {
+    let (kind, mut old) = prepared("", "pods", pod(json!({"hostnameOverride": "Not Valid"})));
+    old["spec"]["terminationGracePeriodSeconds"] = json!(-1);
+    old["spec"]["resources"] = json!({"limits": {"cpu": "1"}});
+    let changed = |change: fn(&mut Value)| {
+        let mut new = old.clone();
+        change(&mut new);
+        defaults::apply_defaults(&kind, &mut new);
+        strategy::prepare_for_update(&kind, &mut new, &old);
+        update(&kind, &new, &old)
+    };
+    assert_eq!(changed(|pod| meta::set_label(pod, "a", "b")), []);
+    assert_eq!(changed(|pod| pod["spec"]["containers"][0]["image"] = json!("y")), []);
+    assert_eq!(
+        fields(&changed(|pod| pod["spec"]["hostnameOverride"] = json!("Still Not"))),
+        ["spec.hostnameOverride", "spec"]
+    );
+}

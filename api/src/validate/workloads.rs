@@ -1,15 +1,16 @@
 //! The kinds that make pods from a template: Deployment, ReplicaSet, ReplicationController, StatefulSet, DaemonSet.
 
 use super::check::{
-    Errors, IMMUTABLE, NEGATIVE, Path, int, int_or_percent, int_or_percent_value, invalid_all, list, non_negative,
-    not_more_than_100_percent, one_of, shown, some, sorted, text,
+    Errors, IMMUTABLE, Path, entries, field, int, int_or_percent, int_or_percent_value, invalid_all, list,
+    non_negative, not_more_than_100_percent, one_of, shown, some, sorted, text,
 };
 use super::error::FieldError;
-use super::selectors::label_selector;
+use super::selectors::parsed_selector;
 use super::{pod, storage};
 use crate::meta::{self, names};
 use crate::selector::LabelSelector;
 use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
 
 const MISMATCH: &str = "`selector` does not match template `labels`";
 
@@ -26,7 +27,7 @@ fn selector_of(errs: &mut Errors, spec: &Value, path: &Path, empty: &str) -> Opt
         errs.push(FieldError::required(at, ""));
         return Some(LabelSelector::nothing());
     };
-    label_selector(errs, selector, &at);
+    let parsed = parsed_selector(errs, selector, &at);
     let blank = |key: &str| {
         selector
             .get(key)
@@ -35,13 +36,10 @@ fn selector_of(errs: &mut Errors, spec: &Value, path: &Path, empty: &str) -> Opt
     if blank("matchLabels") && blank("matchExpressions") {
         errs.push(FieldError::invalid(&at, selector.clone(), empty));
     }
-    match LabelSelector::from_json(selector) {
-        Ok(parsed) => Some(parsed),
-        Err(_) => {
-            errs.push(FieldError::invalid(&at, selector.clone(), "invalid label selector"));
-            None
-        }
+    if parsed.is_none() {
+        errs.push(FieldError::invalid(&at, selector.clone(), "invalid label selector"));
     }
+    parsed
 }
 
 fn template(errs: &mut Errors, spec: &Value, selector: &LabelSelector, rules: &TemplateRules, path: &Path) {
@@ -114,7 +112,7 @@ fn strategy(errs: &mut Errors, strategy: &Value, path: &Path) {
                 not_more_than_100_percent(errs, &unavailable, &at.child("maxUnavailable"));
             }
         },
-        _ => one_of(errs, strategy, "type", path, &["Recreate", "RollingUpdate"]),
+        other => errs.push(FieldError::not_supported(path, other, &["Recreate", "RollingUpdate"])),
     }
 }
 
@@ -149,32 +147,17 @@ pub(crate) fn replication_controller(errs: &mut Errors, obj: &Value) {
 pub(crate) fn daemon_set(errs: &mut Errors, obj: &Value) {
     let (spec, path) = spec_of(obj);
     let at = path.child("selector");
-    let selector = some(spec, "selector");
-    if let Some(selector) = selector {
-        label_selector(errs, selector, &at);
+    let selector = match some(spec, "selector") {
+        Some(selector) => parsed_selector(errs, selector, &at),
+        None => Some(LabelSelector::nothing()),
+    };
+    if selector.as_ref().is_some_and(LabelSelector::is_everything) {
+        errs.push(FieldError::invalid(&at, shown(spec, "selector"), "empty selector is invalid for daemonset"));
     }
-    let parsed = selector.map(LabelSelector::from_json);
-    let labels = meta::map_at(spec, &["template", "metadata", "labels"]);
-    match &parsed {
-        Some(Ok(s)) if !s.is_everything() && !s.matches(labels) => {
-            let found = meta::at(spec, &["template", "metadata", "labels"]).map(sorted).unwrap_or(Value::Null);
-            errs.push(FieldError::invalid(path.child("template").child("metadata").child("labels"), found, MISMATCH));
-        }
-        Some(Ok(s)) if s.is_everything() => {
-            errs.push(FieldError::invalid(
-                &at,
-                selector.cloned().unwrap_or(Value::Null),
-                "empty selector is invalid for daemonset",
-            ));
-        }
-        None => errs.push(FieldError::invalid(&at, Value::Null, "empty selector is invalid for daemonset")),
-        _ => {}
-    }
-    // The selector was looked at above.
     template(
         errs,
         spec,
-        &LabelSelector::everything(),
+        &selector.unwrap_or_else(LabelSelector::everything),
         &TemplateRules { kind: "DaemonSet", restart: &["Always"] },
         &path,
     );
@@ -198,7 +181,7 @@ fn daemon_strategy(errs: &mut Errors, spec: &Value, path: &Path) {
             int_or_percent(errs, &surge, &at.child("maxSurge"));
             not_more_than_100_percent(errs, &unavailable, &at.child("maxUnavailable"));
             not_more_than_100_percent(errs, &surge, &at.child("maxSurge"));
-            match (int_or_percent_value(&unavailable) > 0, int_or_percent_value(&surge) > 0) {
+            match (int_or_percent_value(&unavailable) != 0, int_or_percent_value(&surge) != 0) {
                 (true, true) => {
                     let detail = "may not be set when maxUnavailable is non-zero";
                     errs.push(FieldError::invalid(at.child("maxSurge"), surge.clone(), detail));
@@ -255,19 +238,17 @@ pub(crate) fn stateful_set(errs: &mut Errors, obj: &Value) {
 
 /// A stateful set's pods also have the volumes its claim templates make.
 fn template_with_claims(errs: &mut Errors, spec: &Value, selector: &LabelSelector, rules: &TemplateRules, path: &Path) {
-    let mut spec = spec.clone();
-    let claims: Vec<Value> = list(&spec, "volumeClaimTemplates")
-        .iter()
-        .map(|c| json!({"name": meta::name(c), "persistentVolumeClaim": {"claimName": meta::name(c)}}))
-        .collect();
-    if !claims.is_empty()
-        && let Some(pod) = spec.pointer_mut("/template/spec").and_then(Value::as_object_mut)
-    {
-        let volumes = pod.entry("volumes").or_insert_with(|| json!([]));
-        if let Some(volumes) = volumes.as_array_mut() {
-            // A claim takes the place of a volume of the same name.
-            volumes.retain(|v| !claims.iter().any(|c| c["name"] == v["name"]));
-            volumes.extend(claims);
+    let claims: BTreeSet<&str> = list(spec, "volumeClaimTemplates").iter().map(meta::name).collect();
+    let mut spec = json!({"template": field(spec, "template")});
+    if let Some(pod) = spec.pointer_mut("/template/spec").and_then(Value::as_object_mut) {
+        // The controller sets these two, and a claim takes the place of a volume of the same name.
+        pod.retain(|key, _| key != "hostname" && key != "subdomain");
+        if let Some(volumes) = pod.entry("volumes").or_insert_with(|| json!([])).as_array_mut() {
+            volumes.retain(|volume| !claims.contains(text(volume, "name")));
+            volumes.splice(
+                ..0,
+                claims.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})),
+            );
         }
     }
     template(errs, &spec, selector, rules, path);
@@ -330,56 +311,51 @@ pub(crate) fn stateful_set_update(errs: &mut Errors, new: &Value, old: &Value) {
     let rest = |obj: &Value| {
         let mut spec = meta::map_at(obj, &["spec"]).cloned().unwrap_or_default();
         spec.retain(|key, _| !MAY_CHANGE.contains(&key.as_str()));
-        // What a claim template's status says is nobody's intent.
         for claim in spec.get_mut("volumeClaimTemplates").and_then(Value::as_array_mut).into_iter().flatten() {
-            if let Some(map) = claim.as_object_mut() {
-                map.shift_remove("status");
-            }
+            // Earlier releases stored both fields.
+            crate::defaults::storage::pair_data_sources(claim);
         }
         spec
     };
     if rest(new) != rest(old) {
+        // What is wrong with a field that cannot change does not matter.
+        errs.retain(|error| !error.field.starts_with("spec.volumeClaimTemplates") && error.field != "spec.serviceName");
         let detail = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
         errs.push(FieldError::forbidden("spec", detail));
     }
 }
 
-/// Counts in the status of a workload are not negative.
-pub(crate) fn status_counts(errs: &mut Errors, obj: &Value) {
-    let path = Path::new("status");
-    let Some(status) = meta::map_at(obj, &["status"]) else { return };
-    for (key, value) in status {
-        if let Some(n) = value.as_i64().filter(|n| *n < 0) {
-            errs.push(FieldError::invalid(path.child(key), n, NEGATIVE));
+/// The counts in the status of a workload are not negative and agree with each other.
+pub(crate) fn status_counts(errs: &mut Errors, obj: &Value, old: &Value) {
+    let (status, path) = (field(obj, "status"), Path::new("status"));
+    for (key, _) in entries(obj, "status") {
+        non_negative(errs, status, key, &path);
+    }
+    let count = |key: &str| int(status, key).unwrap_or(0);
+    for key in ["readyReplicas", "availableReplicas", "updatedReplicas", "fullyLabeledReplicas", "currentReplicas"] {
+        if count(key) > count("replicas") {
+            errs.push(FieldError::invalid(path.child(key), count(key), "cannot be greater than status.replicas"));
         }
     }
-    let count = |key: &str| meta::i64_at(obj, &["status", key]).unwrap_or(0);
-    let total = count("replicas");
-    for (key, what) in [
-        ("readyReplicas", "status.replicas"),
-        ("availableReplicas", "status.replicas"),
-        ("updatedReplicas", "status.replicas"),
-        ("fullyLabeledReplicas", "status.replicas"),
-    ] {
-        if status.contains_key("replicas") && count(key) > total {
-            let detail = format!("cannot be greater than {what}");
-            errs.push(FieldError::invalid(path.child(key), count(key), detail));
-        }
-    }
-    if count("availableReplicas") > count("readyReplicas") && status.contains_key("readyReplicas") {
+    if count("availableReplicas") > count("readyReplicas") {
         errs.push(FieldError::invalid(
             path.child("availableReplicas"),
             count("availableReplicas"),
             "cannot be greater than readyReplicas",
         ));
     }
+    if int(status, "collisionCount") < int(field(old, "status"), "collisionCount") {
+        errs.push(FieldError::invalid(path.child("collisionCount"), count("collisionCount"), "cannot be decremented"));
+    }
 }
 
 /// A revision is written once; only its number may change.
 pub(crate) fn revision(errs: &mut Errors, obj: &Value) {
     non_negative(errs, obj, "revision", &Path::new(""));
-    if some(obj, "data").is_none() {
-        errs.push(FieldError::required("data", "data is mandatory"));
+    match some(obj, "data") {
+        None => errs.push(FieldError::required("data", "data is mandatory")),
+        Some(data) if !data.is_object() => errs.push(FieldError::required("data", "data must be a valid JSON object")),
+        Some(_) => {}
     }
 }
 

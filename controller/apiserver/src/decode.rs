@@ -182,8 +182,14 @@ fn check_type(value: &mut Value, kind: &Kind, kinds: &Registry, body: &Body, ins
     }
     let found = |key: &str| map.get(key).and_then(Value::as_str).unwrap_or_default().to_string();
     let (found_kind, found_version) = (found("kind"), found("apiVersion"));
-    if found_kind.is_empty() && found_version.is_empty() && kind.is_of_kubernetes() {
-        // A built-in kind may be left out: the path says what it is.
+    let is_left_out_or = |key: &str, expected: &str| {
+        map.get(key).is_none_or(|found| found.is_null() || found == "" || found == expected)
+    };
+    if kind.is_of_kubernetes()
+        && is_left_out_or("kind", &kind.kind)
+        && is_left_out_or("apiVersion", &kind.api_version())
+    {
+        // For a built-in kind either may be left out: the path says what it is.
         map.insert("kind".into(), kind.kind.clone().into());
         map.insert("apiVersion".into(), kind.api_version().into());
         return Ok(());

@@ -419,6 +419,9 @@ impl ApiServer {
         let decision = authorize::decide(state, &user, &wanted).await?;
         told.decided(&decision);
         authorize::enforce(decision, &user, &wanted)?;
+        if info.verb != "watch" && !dispatch::is_connect(info) {
+            query.check_timeout()?;
+        }
         if let Some(service) = aggregate::who(state, info).await? {
             // It is let in like every other, and has no seat while the other server works, or is silent.
             drop(state.fairness.enter(&user, info).await?);

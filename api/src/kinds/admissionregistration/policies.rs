@@ -6,13 +6,21 @@ use crate::kinds::prelude::*;
 pub(super) fn defaults(map: &mut Map<String, Value>) {
     with(map, "spec", |spec| {
         or(spec, "failurePolicy", "Fail");
-        with(spec, "matchConstraints", |constraints| {
-            or(constraints, "matchPolicy", "Equivalent");
-            or(constraints, "namespaceSelector", empty());
-            or(constraints, "objectSelector", empty());
-            each(constraints, "resourceRules", |rule| or(rule, "scope", "*"));
-        });
+        with(spec, "matchConstraints", match_resources);
     });
+}
+
+pub(super) fn binding_defaults(map: &mut Map<String, Value>) {
+    with(map, "spec", |spec| with(spec, "matchResources", match_resources));
+}
+
+fn match_resources(resources: &mut Map<String, Value>) {
+    or(resources, "matchPolicy", "Equivalent");
+    or(resources, "namespaceSelector", empty());
+    or(resources, "objectSelector", empty());
+    for key in ["resourceRules", "excludeResourceRules"] {
+        each(resources, key, |rule| or(rule, "scope", "*"));
+    }
 }
 
 /// `apps/v1/Deployment` of a policy's parameters.

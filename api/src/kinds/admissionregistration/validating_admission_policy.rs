@@ -44,4 +44,12 @@ impl Rules for ValidatingAdmissionPolicy {
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
         validate::admission::validating(errs, object);
     }
+
+    fn prepare_status_update(&self, new: &mut Value, old: &Value) {
+        strategy::keep_user_metadata(new, old);
+    }
+
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::admission::policy_status(errs, new);
+    }
 }

@@ -36,4 +36,8 @@ impl Rules for ValidatingAdmissionPolicyBinding {
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
         validate::admission::binding(errs, object, true);
     }
+
+    fn defaults(&self, map: &mut Map<String, Value>) {
+        policies::binding_defaults(map);
+    }
 }

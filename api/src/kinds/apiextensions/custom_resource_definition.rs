@@ -81,6 +81,7 @@ impl Rules for CustomResourceDefinition {
     }
 
     fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::definition::accepted_names(errs, new);
         validate::definition::stored_versions(errs, new);
     }
 
@@ -101,6 +102,10 @@ impl Rules for CustomResourceDefinition {
         conditions.retain(|c| meta::str_at(c, &["type"]) != CONDITION_TERMINATING);
         conditions.push(condition);
         strategy::set_member(object, "status", "conditions", Some(conditions.into()));
+    }
+
+    fn revalidates_metadata(&self) -> bool {
+        false
     }
 }
 

@@ -35,7 +35,7 @@ impl Rules for APIService {
 
     /// The name follows from what it is for, and `v1.` is one, though no domain ends so.
     fn name_rule(&self) -> NameRule {
-        |_, _| Vec::new()
+        validate::metadata::segment
     }
 
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
@@ -60,5 +60,13 @@ impl Rules for APIService {
             status => format!("{status} ({})", meta::str_at(c, &["reason"])),
         });
         vec![answers.into(), available.into(), age(object, now)]
+    }
+
+    fn prepare_status_update(&self, new: &mut Value, old: &Value) {
+        strategy::keep_user_metadata(new, old);
+    }
+
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::api_service::status(errs, new);
     }
 }

@@ -36,8 +36,8 @@ impl Rules for DaemonSet {
         validate::workloads::same_selector(errs, new, old);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::workloads::status_counts(errs, new);
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::workloads::status_counts(errs, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -74,5 +74,9 @@ impl Rules for DaemonSet {
 
     fn pod_template(&self) -> Option<&'static [&'static str]> {
         Some(&["spec", "template"])
+    }
+
+    fn revalidates_metadata(&self) -> bool {
+        false
     }
 }

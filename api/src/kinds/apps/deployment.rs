@@ -34,8 +34,8 @@ impl Rules for Deployment {
         validate::workloads::same_selector(errs, new, old);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::workloads::status_counts(errs, new);
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::workloads::status_counts(errs, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -70,5 +70,9 @@ impl Rules for Deployment {
     fn warnings(&self, out: &mut Vec<String>, object: &Value) {
         warnings::name_of_pods(out, object);
         warnings::template(out, object, &["spec", "template"]);
+    }
+
+    fn revalidates_metadata(&self) -> bool {
+        false
     }
 }

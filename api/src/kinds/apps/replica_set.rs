@@ -26,8 +26,8 @@ impl Rules for ReplicaSet {
         validate::workloads::same_selector(errs, new, old);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::workloads::status_counts(errs, new);
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::workloads::status_counts(errs, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -45,5 +45,9 @@ impl Rules for ReplicaSet {
     fn warnings(&self, out: &mut Vec<String>, object: &Value) {
         warnings::name_of_pods(out, object);
         warnings::template(out, object, &["spec", "template"]);
+    }
+
+    fn revalidates_metadata(&self) -> bool {
+        false
     }
 }

@@ -27,8 +27,8 @@ impl Rules for StatefulSet {
         validate::workloads::stateful_set_update(errs, new, old);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::workloads::status_counts(errs, new);
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::workloads::status_counts(errs, new, old);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -55,5 +55,9 @@ impl Rules for StatefulSet {
             return;
         }
         warnings::idle::pod(out, meta::at(object, &["spec", "template", "spec"]), "spec.template.spec");
+    }
+
+    fn revalidates_metadata(&self) -> bool {
+        false
     }
 }

@@ -28,6 +28,7 @@ impl Rules for Job {
     fn validate_update(&self, errs: &mut Vec<FieldError>, _kind: Facts<'_>, new: &Value, old: &Value) {
         self.validate(errs, new);
         validate::metadata::update(errs, new, old);
+        validate::metadata::revalidate(errs, new, self.name_rule());
         validate::batch::job_update(errs, new, old);
     }
 
@@ -100,6 +101,10 @@ impl Rules for Job {
     fn warnings(&self, out: &mut Vec<String>, object: &Value) {
         warnings::name_of_pods(out, object);
         warnings::template(out, object, &["spec", "template"]);
+    }
+
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::job_status::update(errs, new, old);
     }
 }
 

@@ -2,9 +2,9 @@
 //!
 //! Rules: Kubernetes documentation, "Certificates and Certificate Signing Requests".
 
-use crate::defaults::{or, with};
 use crate::kinds::prelude::*;
-use crate::validate::check::{Path, int, list, required, shown};
+use crate::meta::names;
+use crate::validate::check::{Path, int, list, required_formatted, shown};
 use std::collections::HashSet;
 
 pub(super) fn kind() -> Kind {
@@ -47,10 +47,6 @@ const EXPIRATION_SECONDS_MIN: i64 = 600;
 struct CertificateSigningRequest;
 
 impl Rules for CertificateSigningRequest {
-    fn defaults(&self, map: &mut Map<String, Value>) {
-        with(map, "spec", |spec| or(spec, "usages", json!(["digital signature", "key encipherment"])));
-    }
-
     fn prepare_update(&self, new: &mut Value, old: &Value) {
         strategy::set_or_remove(new, "spec", old.get("spec").cloned());
     }
@@ -136,8 +132,22 @@ fn signing_request(errs: &mut Vec<FieldError>, obj: &Value) {
         errs.push(FieldError::invalid(path.child("signerName"), validate::check::text(spec, "signerName"), detail));
         return;
     }
-    if required(errs, spec, "signerName", &path) && !validate::check::text(spec, "signerName").contains('/') {
-        let detail = "must be a fully qualified domain and path of the form 'example.com/signer-name'";
-        errs.push(FieldError::invalid(path.child("signerName"), validate::check::text(spec, "signerName"), detail));
+    required_formatted(errs, spec, "signerName", &path, signer_name);
+}
+
+/// `example.com/signer-name`. The path may be a namespace and a name, joined by a dot.
+fn signer_name(name: &str) -> Vec<String> {
+    const BYTES_MAX: usize = 253 + 1 + 63 + 1 + 253;
+    let Some((domain, path)) = name.split_once('/').filter(|(_, path)| !path.contains('/')) else {
+        return vec!["must be a fully qualified domain and path of the form 'example.com/signer-name'".into()];
+    };
+    let labels = domain.split('.').flat_map(names::dns1123_label);
+    let mut problems: Vec<String> = labels.chain(path.split('.').flat_map(names::dns1123_subdomain)).take(1).collect();
+    if !domain.contains('.') {
+        problems.push("should be a domain with at least two segments separated by dots".into());
     }
+    if domain.len() > 253 || name.len() > BYTES_MAX {
+        problems.push(format!("may not be more than {BYTES_MAX} bytes, with a domain of at most 253"));
+    }
+    problems
 }

@@ -1,7 +1,7 @@
 //! Lease: who holds something, and until when. Rules: Kubernetes API reference, "Lease".
 
 use crate::kinds::prelude::*;
-use crate::validate::check::{NEGATIVE, Path, int, some};
+use crate::validate::check::{NEGATIVE, Path, int};
 
 pub(super) fn kind() -> Kind {
     Kind::of_kubernetes("coordination.k8s.io", "v1", "Lease", Lease)
@@ -29,6 +29,15 @@ impl Rules for Lease {
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         vec![text(obj, &["spec", "holderIdentity"]), age(obj, now)]
     }
+
+    /// Coordinated leader election is off, as upstream, which then drops its fields.
+    fn defaults(&self, map: &mut Map<String, Value>) {
+        defaults::with(map, "spec", |spec| spec.retain(|key, _| key != "strategy" && key != "preferredHolder"));
+    }
+
+    fn revalidates_metadata(&self) -> bool {
+        false
+    }
 }
 
 fn lease(errs: &mut Vec<FieldError>, obj: &Value) {
@@ -40,11 +49,5 @@ fn lease(errs: &mut Vec<FieldError>, obj: &Value) {
     }
     if let Some(count) = int(spec, "leaseTransitions").filter(|n| *n < 0) {
         errs.push(FieldError::invalid(path.child("leaseTransitions"), count, NEGATIVE));
-    }
-    if some(spec, "preferredHolder").is_some_and(|h| h != "") && some(spec, "strategy").is_none_or(|s| s == "") {
-        errs.push(FieldError::required(
-            path.child("strategy"),
-            "must be specified when `preferredHolder` is specified",
-        ));
     }
 }

@@ -17,7 +17,7 @@ impl Rules for Event {
     }
 
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::cluster::event(errs, object, false);
+        validate::events::common(errs, object, "reportingComponent");
     }
 
     fn selectable(&self) -> Option<Vec<&str>> {

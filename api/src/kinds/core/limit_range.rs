@@ -14,6 +14,9 @@ impl Rules for LimitRange {
     fn defaults(&self, map: &mut Map<String, Value>) {
         with(map, "spec", |spec| {
             each(spec, "limits", |limit| {
+                for key in ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"] {
+                    with(limit, key, defaults::pod::round);
+                }
                 if defaults::text(limit, "type") == "Container" {
                     fill(limit, "default", "max");
                     fill(limit, "defaultRequest", "default");

@@ -2,8 +2,7 @@
 
 use crate::defaults::{empty, or, with};
 use crate::kinds::prelude::*;
-use crate::meta::names;
-use crate::validate::check::{Path, invalid_all};
+use crate::validate::check::Path;
 
 pub(super) fn kind() -> Kind {
     Kind::of_kubernetes("", "v1", "Namespace", Namespace)
@@ -68,18 +67,25 @@ impl Rules for Namespace {
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         vec![text(obj, &["status", "phase"]), age(obj, now)]
     }
+
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        let (expected, when) =
+            if meta::is_being_deleted(new) { ("Terminating", "is not empty") } else { ("Active", "is empty") };
+        let phase = meta::str_at(new, &["status", "phase"]);
+        if phase != expected {
+            errs.push(FieldError::invalid(
+                "status.Phase",
+                phase,
+                format!("may only be '{expected}' if `deletionTimestamp` {when}"),
+            ));
+        }
+    }
 }
 
 fn namespace(errs: &mut Vec<FieldError>, obj: &Value) {
     pod_security_labels(errs, obj);
-    for (i, name) in meta::list_at(obj, &["spec", "finalizers"]).iter().enumerate() {
-        let name = name.as_str().unwrap_or_default();
-        let at = Path::new("spec").child("finalizers");
-        invalid_all(errs, &at, name, names::qualified_name(name));
-        if !name.contains('/') && name != "kubernetes" {
-            let detail = "name is neither a standard finalizer name nor is it fully qualified";
-            errs.push(FieldError::invalid(at.index(i), name, detail));
-        }
+    for name in meta::list_at(obj, &["spec", "finalizers"]) {
+        validate::metadata::namespace_finalizer(errs, name, &Path::new("spec.finalizers"));
     }
 }
 

@@ -111,4 +111,9 @@ impl Rules for Node {
             info("containerRuntimeVersion"),
         ]
     }
+
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::cluster::node_status(errs, new);
+        validate::cluster::node_addresses(errs, new);
+    }
 }

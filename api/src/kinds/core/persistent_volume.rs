@@ -15,6 +15,7 @@ impl Rules for PersistentVolume {
         with(map, "spec", |spec| {
             defaults::storage::volume_source(spec);
             or(spec, "persistentVolumeReclaimPolicy", "Retain");
+            with(spec, "capacity", defaults::pod::round);
             or(spec, "volumeMode", "Filesystem");
         });
         with(map, "status", |status| or(status, "phase", "Pending"));

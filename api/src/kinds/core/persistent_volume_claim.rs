@@ -15,6 +15,8 @@ impl Rules for PersistentVolumeClaim {
     }
 
     fn prepare_create(&self, object: &mut Value) {
+        defaults::storage::drop_unknown_data_source(object);
+        defaults::storage::pair_data_sources(object);
         strategy::add_to_list(object, &["metadata", "finalizers"], "kubernetes.io/pvc-protection");
         strategy::set_or_remove(object, "status", Some(json!({"phase": "Pending"})));
     }
@@ -70,5 +72,16 @@ impl Rules for PersistentVolumeClaim {
 
     fn usage_grows(&self) -> bool {
         true
+    }
+
+    fn prepare_update(&self, new: &mut Value, old: &Value) {
+        if ["dataSource", "dataSourceRef"].iter().all(|key| meta::at(old, &["spec", key]).is_none()) {
+            defaults::storage::drop_unknown_data_source(new);
+        }
+        defaults::storage::pair_data_sources(new);
+    }
+
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::storage::claim_status(errs, new);
     }
 }

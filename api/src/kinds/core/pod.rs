@@ -30,10 +30,23 @@ impl Rules for Pod {
         strategy::pod::create(object);
     }
 
+    /// Admission set these fields on create, so a client that replaces the pod from its manifest omits them.
+    fn prepare_update(&self, new: &mut Value, old: &Value) {
+        for key in ["priority", "preemptionPolicy"] {
+            if meta::at(new, &["spec", key]).is_none() {
+                strategy::set_member(new, "spec", key, meta::at(old, &["spec", key]).cloned());
+            }
+        }
+    }
+
     fn prepare_status_update(&self, new: &mut Value, old: &Value) {
-        strategy::keep_metadata(new, old, &["ownerReferences"]);
-        let class = meta::at(old, &["status", "qosClass"]).cloned();
-        strategy::set_member(new, "status", "qosClass", class);
+        strategy::keep_metadata(new, old, &["ownerReferences", "deletionTimestamp"]);
+        // A client that does not know these fields leaves them out.
+        for key in ["qosClass", "observedGeneration"] {
+            if meta::at(new, &["status", key]).is_none() {
+                strategy::set_member(new, "status", key, meta::at(old, &["status", key]).cloned());
+            }
+        }
     }
 
     fn generation(&self) -> Generation {

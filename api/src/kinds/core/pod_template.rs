@@ -42,4 +42,8 @@ impl Rules for PodTemplate {
     fn pod_template(&self) -> Option<&'static [&'static str]> {
         Some(&["template"])
     }
+
+    fn revalidates_metadata(&self) -> bool {
+        false
+    }
 }

@@ -26,8 +26,8 @@ impl Rules for ReplicationController {
         validate::workloads::replication_controller(errs, object);
     }
 
-    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
-        validate::workloads::status_counts(errs, new);
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::workloads::status_counts(errs, new, old);
     }
 
     fn selectable(&self) -> Option<Vec<&str>> {

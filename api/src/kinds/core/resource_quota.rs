@@ -48,4 +48,14 @@ impl Rules for ResourceQuota {
     fn usage(&self, _object: &Value, used: &mut Usage) {
         quota::count(used, "resourcequotas");
     }
+
+    fn defaults(&self, map: &mut Map<String, Value>) {
+        for (part, key) in [("spec", "hard"), ("status", "hard"), ("status", "used")] {
+            defaults::with(map, part, |part| defaults::with(part, key, defaults::pod::round));
+        }
+    }
+
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::policy::quota_status(errs, new);
+    }
 }

@@ -35,4 +35,9 @@ impl Rules for ServiceAccount {
             ));
         }
     }
+
+    /// Of a reference to a Secret, only the name counts.
+    fn defaults(&self, map: &mut Map<String, Value>) {
+        defaults::each(map, "secrets", |secret| secret.retain(|key, _| key == "name"));
+    }
 }

@@ -11,6 +11,7 @@ struct EndpointSlice;
 
 impl Rules for EndpointSlice {
     fn defaults(&self, map: &mut Map<String, Value>) {
+        each(map, "endpoints", |endpoint| drop(endpoint.shift_remove("deprecatedTopology")));
         each(map, "ports", |port| {
             or(port, "name", "");
             or(port, "protocol", "TCP");

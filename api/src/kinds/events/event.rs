@@ -14,8 +14,12 @@ impl Rules for Event {
         true
     }
 
-    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::cluster::event(errs, object, true);
+    fn validate_new(&self, errs: &mut Vec<FieldError>, object: &Value) {
+        validate::events::create(errs, object);
+    }
+
+    fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        validate::events::update(errs, new, old);
     }
 
     fn selectable(&self) -> Option<Vec<&str>> {

@@ -51,4 +51,9 @@ impl Rules for FlowSchema {
             dangling.map_or("?", |condition| meta::str_at(condition, &["status"])).into(),
         ]
     }
+
+    fn prepare_status_update(&self, new: &mut Value, old: &Value) {
+        strategy::keep_user_metadata(new, old);
+        strategy::keep_metadata(new, old, &["deletionGracePeriodSeconds"]);
+    }
 }

@@ -61,6 +61,11 @@ impl Rules for PriorityLevelConfiguration {
             age(obj, now),
         ]
     }
+
+    fn prepare_status_update(&self, new: &mut Value, old: &Value) {
+        strategy::keep_user_metadata(new, old);
+        strategy::keep_metadata(new, old, &["deletionGracePeriodSeconds"]);
+    }
 }
 
 /// A number that is 0 is one that was not given.

@@ -58,4 +58,8 @@ impl Rules for Ingress {
             );
         }
     }
+
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::networking::ingress_status(errs, new);
+    }
 }

@@ -19,15 +19,11 @@ fn canonical(name: &str, _prefix: bool) -> Vec<String> {
 }
 
 impl Rules for IpAddress {
-    fn generation(&self) -> Generation {
-        Generation::Of(&["spec"])
-    }
-
     fn name_rule(&self) -> NameRule {
         canonical
     }
 
-    fn validate_new(&self, errs: &mut Vec<FieldError>, object: &Value) {
+    fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
         validate::networking::parent_reference(errs, object);
     }
 

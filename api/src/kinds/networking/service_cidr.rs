@@ -10,10 +10,6 @@ pub(super) fn kind() -> Kind {
 struct ServiceCidr;
 
 impl Rules for ServiceCidr {
-    fn generation(&self) -> Generation {
-        Generation::Of(&["spec"])
-    }
-
     fn validate_new(&self, errs: &mut Vec<FieldError>, object: &Value) {
         validate::networking::service_ranges(errs, object);
     }
@@ -29,5 +25,9 @@ impl Rules for ServiceCidr {
     fn cells(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         let ranges = meta::list_at(obj, &["spec", "cidrs"]).iter().filter_map(Value::as_str).map(String::from);
         vec![joined(ranges).into(), age(obj, now)]
+    }
+
+    fn revalidates_metadata(&self) -> bool {
+        false
     }
 }

@@ -3,7 +3,8 @@
 use crate::handlers::HANDLERS;
 use crate::kinds::prelude::*;
 use crate::meta::names;
-use crate::validate::check::{Path, invalid_all, list, some};
+use crate::validate::check::{Path, field, indexed, invalid_all, list, some};
+use std::collections::HashSet;
 
 pub(super) fn kind() -> Kind {
     Kind::of_kubernetes("node.k8s.io", "v1", "RuntimeClass", RuntimeClass).cluster()
@@ -47,6 +48,14 @@ fn runtime_class(errs: &mut Vec<FieldError>, obj: &Value) {
     if let Some(scheduling) = some(obj, "scheduling") {
         let path = Path::new("scheduling");
         validate::metadata::labels(errs, meta::map_at(scheduling, &["nodeSelector"]), &path.child("nodeSelector"));
-        validate::pod::tolerations(errs, list(scheduling, "tolerations"), &path.child("tolerations"));
+        // Upstream names the field twice.
+        validate::pod::tolerations(errs, list(scheduling, "tolerations"), &path.child("tolerations.tolerations"));
+        let mut seen = HashSet::new();
+        for (toleration, at) in indexed(scheduling, "tolerations", &path) {
+            if !seen.insert(["key", "operator", "value", "effect"].map(|key| validate::check::text(toleration, key))) {
+                errs.push(FieldError::duplicate(at, toleration.clone()));
+            }
+        }
     }
+    validate::pod::resources::overhead(errs, field(field(obj, "overhead"), "podFixed"), &Path::new("overhead"));
 }

@@ -42,4 +42,8 @@ impl Rules for PodDisruptionBudget {
             age(obj, now),
         ]
     }
+
+    fn revalidates_metadata(&self) -> bool {
+        false
+    }
 }

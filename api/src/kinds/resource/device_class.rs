@@ -26,4 +26,8 @@ impl Rules for DeviceClass {
             );
         }
     }
+
+    fn is_returned_by_deletion(&self) -> bool {
+        true
+    }
 }

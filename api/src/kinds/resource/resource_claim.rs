@@ -2,6 +2,7 @@
 
 use crate::defaults::with;
 use crate::kinds::prelude::*;
+use crate::validate::devices::{allocated, identity};
 
 pub(super) fn kind() -> Kind {
     Kind::of_kubernetes("resource.k8s.io", "v1", "ResourceClaim", ResourceClaim).status()
@@ -32,6 +33,19 @@ impl Rules for ResourceClaim {
 
     fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
         validate::devices::claim_status(errs, new, old);
+    }
+
+    fn is_returned_by_deletion(&self) -> bool {
+        true
+    }
+
+    /// Also removes the status of deallocated devices: the client that deallocates them may not know that field.
+    fn prepare_status_update(&self, new: &mut Value, old: &Value) {
+        strategy::keep_user_metadata(new, old);
+        let (before, after) = (allocated(old), allocated(new));
+        let mut devices = meta::list_at(new, &["status", "devices"]).to_vec();
+        devices.retain(|device| !before.contains(&identity(device)) || after.contains(&identity(device)));
+        strategy::set_member(new, "status", "devices", Some(devices).filter(|all| !all.is_empty()).map(Value::from));
     }
 }
 

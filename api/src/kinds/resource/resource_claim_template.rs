@@ -21,4 +21,8 @@ impl Rules for ResourceClaimTemplate {
     fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
         validate::drivers::same_spec(errs, new, old);
     }
+
+    fn is_returned_by_deletion(&self) -> bool {
+        true
+    }
 }

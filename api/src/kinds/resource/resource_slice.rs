@@ -10,11 +10,11 @@ struct ResourceSlice;
 
 impl Rules for ResourceSlice {
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
-        validate::devices::slice(errs, object);
+        validate::device_slices::slice(errs, object);
     }
 
     fn validate_change(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
-        validate::devices::slice_change(errs, new, old);
+        validate::device_slices::slice_change(errs, new, old);
     }
 
     fn selectable(&self) -> Option<Vec<&str>> {
@@ -49,5 +49,17 @@ impl Rules for ResourceSlice {
                 "a device's taint NoExecute keeps new claims away, but ends no pod yet",
             );
         }
+    }
+
+    fn generation(&self) -> Generation {
+        Generation::Of(&["spec"])
+    }
+
+    fn revalidates_metadata(&self) -> bool {
+        false
+    }
+
+    fn is_returned_by_deletion(&self) -> bool {
+        true
     }
 }

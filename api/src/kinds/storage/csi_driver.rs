@@ -63,4 +63,8 @@ impl Rules for CSIDriver {
     fn generation(&self) -> Generation {
         Generation::Of(&["spec"])
     }
+
+    fn is_returned_by_deletion(&self) -> bool {
+        true
+    }
 }

@@ -24,4 +24,8 @@ impl Rules for CSINode {
     fn cells(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         vec![meta::list_at(object, &["spec", "drivers"]).len().into(), age(object, now)]
     }
+
+    fn is_returned_by_deletion(&self) -> bool {
+        true
+    }
 }

@@ -47,4 +47,8 @@ impl Rules for StorageClass {
         let is_default = meta::annotation(object, "storageclass.kubernetes.io/is-default-class") == Some("true");
         Some(format!("{}{}", meta::name(object), if is_default { " (default)" } else { "" }))
     }
+
+    fn is_returned_by_deletion(&self) -> bool {
+        true
+    }
 }

@@ -36,4 +36,17 @@ impl Rules for VolumeAttachment {
             age(object, now),
         ]
     }
+
+    fn validate_new(&self, errs: &mut Vec<FieldError>, object: &Value) {
+        self.validate(errs, object);
+        validate::drivers::attachment_names(errs, object);
+    }
+
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::drivers::attachment_status(errs, new);
+    }
+
+    fn is_returned_by_deletion(&self) -> bool {
+        true
+    }
 }

@@ -32,4 +32,8 @@ impl Rules for VolumeAttributesClass {
             "a VolumeAttributesClass is stored, but no volume is changed by it yet",
         );
     }
+
+    fn is_returned_by_deletion(&self) -> bool {
+        true
+    }
 }

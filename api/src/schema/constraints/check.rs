@@ -130,10 +130,10 @@ impl Walk {
             }
         }
         self.size(want, items.len(), "items", at);
-        let mut seen = HashSet::new();
+        let (mut seen, mut reported) = (HashSet::new(), HashSet::new());
         for (index, item) in items.iter().enumerate() {
             let Some(same) = want.uniqueness.identity(item) else { return };
-            if !seen.insert(same.to_string()) {
+            if !seen.insert(same.to_string()) && reported.insert(same.to_string()) {
                 let here = Trail { parent: at, step: Step::Index(index) };
                 self.found.lists.push(FieldError::duplicate(here.to_string(), same));
             }
@@ -251,8 +251,9 @@ impl Uniqueness {
         }
     }
 
-    /// The item of an older list that this one was.
+    /// The item of an older list that this one was. Only the items of a map list have an identity.
     pub(super) fn same<'v>(&self, item: &Value, old: &'v Value) -> Option<&'v Value> {
+        let Uniqueness::Keys(_) = self else { return None };
         let identity = self.identity(item)?;
         old.as_array()?.iter().find(|old| self.identity(old).as_ref() == Some(&identity))
     }

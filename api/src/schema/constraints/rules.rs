@@ -186,7 +186,8 @@ impl Constraints {
                 for (key, member) in members {
                     if let Some(inner) = self.property(key).or(self.additional.as_deref()) {
                         let before = Before { value: old.and_then(|old| old.get(key)), is_same };
-                        inner.judge_at(member, before, Some(&Trail { parent: at, step: Step::Key(key) }), judging);
+                        let step = if self.property(key).is_some() { Step::Key(key) } else { Step::Entry(key) };
+                        inner.judge_at(member, before, Some(&Trail { parent: at, step }), judging);
                     }
                 }
             }

@@ -218,3 +218,22 @@ fn odd_schemas_demand_nothing() {
         }
     }
 }
+
+#[test]
+fn rules_name_map_keys_in_brackets_and_set_items_are_not_ratcheted() {
+    let ruled = json!({"type": "string", "x-kubernetes-validations": [{"rule": "self != 'bad'"}]});
+    let check = |x: Value, new: Value, old: Value, expect: &str| {
+        let mut errs = Vec::new();
+        let schema = json!({"type": "object", "properties": {"x": x}});
+        Constraints::read(&schema).check(&json!({"x": new}), Some(&json!({"x": old})), &mut errs);
+        assert_eq!(errs.first().map(|error| error.field.as_str()), Some(expect), "{x}");
+    };
+    let map = |values: &Value| json!({"type": "object", "additionalProperties": values});
+    let set = |items: &Value| json!({"type": "array", "x-kubernetes-list-type": "set", "items": items});
+    let listed = json!({"type": "string", "enum": ["good"]});
+    check(map(&ruled), json!({"foo": "bad"}), json!({}), "x[foo]");
+    check(map(&listed), json!({"foo": "bad"}), json!({}), "x.foo");
+    for items in [ruled, listed] {
+        check(set(&items), json!(["bad", "good"]), json!(["bad"]), "x[0]");
+    }
+}

@@ -2,15 +2,19 @@
 //!
 //! Source: Kubernetes documentation, "Extend the Kubernetes API with CustomResourceDefinitions", and the API reference.
 
+mod keywords;
 mod rules;
 mod schema;
 
-use super::check::{Errors, IMMUTABLE, Path, flag, invalid_all, list, required_one_of, shown, some, text};
+use super::check::{
+    Errors, IMMUTABLE, Path, field, flag, formatted_or_empty, indexed, invalid_all, list, required_one_of, shown, some,
+    text,
+};
 use super::error::FieldError;
 use crate::custom::approval::{self, Approval};
 use crate::custom::{CONDITION_ESTABLISHED, JsonPath};
 use crate::meta::{self, names};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::HashSet;
 
 const SELECTABLE_MAX: usize = 8;
@@ -48,7 +52,31 @@ pub(crate) fn spec(errs: &mut Errors, object: &Value) {
     for (i, version) in versions.iter().enumerate() {
         self::version(errs, version, &path.child("versions").index(i));
     }
-    schemas(object).into_iter().for_each(|(schema, at)| schema::check(errs, schema, &at));
+    formatted_or_empty(
+        errs,
+        &json!({"version": versions.first().map(|first| field(first, "name"))}),
+        "version",
+        &path,
+        names::dns1035_label,
+    );
+    for (version, at) in with_own(versions, "subresources") {
+        if let Some(scale) = some(field(version, "subresources"), "scale") {
+            scale_paths(errs, scale, &at.child("subresources.scale"));
+        }
+    }
+    for (version, at) in with_own(versions, "additionalPrinterColumns") {
+        indexed(version, "additionalPrinterColumns", &at).for_each(|(one, at)| column(errs, one, &at));
+    }
+    for (version, at) in with_own(versions, "selectableFields") {
+        selectable(errs, list(version, "selectableFields"), schema_of(version), &at.child("selectableFields"));
+    }
+    let with_status = || versions.iter().filter(|version| some(field(version, "subresources"), "status").is_some());
+    for (schema, at) in schemas(object) {
+        schema::check(errs, schema, &at);
+        if with_status().any(|version| schema_of(version) == Some(schema)) {
+            keywords::root_with_status(errs, schema, &at);
+        }
+    }
     if flag(&spec, "preserveUnknownFields") {
         let detail =
             "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
@@ -66,10 +94,24 @@ pub(crate) fn spec(errs: &mut Errors, object: &Value) {
     conversion(errs, &shown(&spec, "conversion"), &path.child("conversion"));
 }
 
+fn schema_of(version: &Value) -> Option<&Value> {
+    some(field(version, "schema"), "openAPIV3Schema")
+}
+
+/// The versions, each with the path under which errors in its field `key` are reported. If all versions have the same value, upstream reports it once, under `spec`.
+fn with_own<'a>(versions: &'a [Value], key: &str) -> Vec<(&'a Value, Path)> {
+    match versions {
+        [first, rest @ ..] if rest.iter().all(|version| some(version, key) == some(first, key)) => {
+            vec![(first, Path::new("spec"))]
+        }
+        _ => versions.iter().enumerate().map(|(i, version)| (version, Path::new("spec.versions").index(i))).collect(),
+    }
+}
+
 /// The schemas of a definition, each with the place at which clients are told of it. One that all versions have is the definition's own, as upstream.
 fn schemas(object: &Value) -> Vec<(&Value, Path)> {
     let (versions, spec) = (meta::list_at(object, &["spec", "versions"]), Path::new("spec"));
-    let schema = |version| meta::at(version, &["schema", "openAPIV3Schema"]).filter(|schema| !schema.is_null());
+    let schema = schema_of;
     let at = |place: Path| place.child("openAPIV3Schema");
     match versions.first().and_then(schema) {
         Some(shared) if versions.iter().all(|version| schema(version) == Some(shared)) => {
@@ -115,14 +157,15 @@ fn version(errs: &mut Errors, version: &Value, path: &Path) {
         let detail = "can only be set for deprecated versions";
         errs.push(FieldError::invalid(path.child("deprecationWarning"), text(version, "deprecationWarning"), detail));
     }
-    let schema = meta::at(version, &["schema", "openAPIV3Schema"]).filter(|s| !s.is_null());
-    if let Some(scale) = meta::at(version, &["subresources", "scale"]).filter(|s| !s.is_null()) {
-        scale_paths(errs, scale, &path.child("subresources").child("scale"));
+    let warning = some(version, "deprecationWarning").and_then(Value::as_str).filter(|_| flag(version, "deprecated"));
+    if let Some(warning) = warning.filter(|text| text.is_empty() || text.len() > 256 || text.contains(char::is_control))
+    {
+        errs.push(FieldError::invalid(
+            path.child("deprecationWarning"),
+            warning,
+            "must be 1 to 256 bytes of printable characters",
+        ));
     }
-    for (i, column) in list(version, "additionalPrinterColumns").iter().enumerate() {
-        self::column(errs, column, &path.child("additionalPrinterColumns").index(i));
-    }
-    selectable(errs, list(version, "selectableFields"), schema, &path.child("selectableFields"));
 }
 
 /// A path of fields that begins with one of `roots`.
@@ -179,16 +222,15 @@ fn column(errs: &mut Errors, column: &Value, path: &Path) {
     }
     let at = text(column, "jsonPath");
     if at.is_empty() {
-        errs.push(FieldError::required(path.child("jsonPath"), ""));
+        errs.push(FieldError::required(path.child("JSONPath"), ""));
     } else if let Err(why) = JsonPath::parse(at) {
-        errs.push(FieldError::invalid(path.child("jsonPath"), at, why));
+        errs.push(FieldError::invalid(path.child("JSONPath"), at, why));
     }
 }
 
 fn selectable(errs: &mut Errors, fields: &[Value], schema: Option<&Value>, path: &Path) {
-    if fields.len() > SELECTABLE_MAX {
-        errs.push(FieldError::too_many(path, fields.len(), SELECTABLE_MAX));
-        return;
+    if schema.is_none() && !fields.is_empty() {
+        return errs.push(FieldError::invalid(path, "", "may only be set when the version has a schema"));
     }
     let mut seen = HashSet::new();
     for (i, field) in fields.iter().enumerate() {
@@ -212,6 +254,9 @@ fn selectable(errs: &mut Errors, fields: &[Value], schema: Option<&Value>, path:
             errs.push(FieldError::duplicate(at, json_path));
         }
     }
+    if seen.len() > SELECTABLE_MAX {
+        errs.push(FieldError::too_many(path, seen.len(), SELECTABLE_MAX));
+    }
 }
 
 fn kind_names(errs: &mut Errors, names: &Value, path: &Path) {
@@ -220,6 +265,14 @@ fn kind_names(errs: &mut Errors, names: &Value, path: &Path) {
             errs.push(FieldError::required(path.child(key), ""));
         }
     }
+    name_formats(errs, names, path);
+}
+
+pub(crate) fn accepted_names(errs: &mut Errors, object: &Value) {
+    name_formats(errs, field(field(object, "status"), "acceptedNames"), &Path::new("status.acceptedNames"));
+}
+
+fn name_formats(errs: &mut Errors, names: &Value, path: &Path) {
     let label = |errs: &mut Errors, value: &str, lower: &str, at: Path| {
         let problems = if value.is_empty() { Vec::new() } else { names::dns1035_label(lower) };
         invalid_all(errs, &at, value, problems);
@@ -250,25 +303,26 @@ fn kind_names(errs: &mut Errors, names: &Value, path: &Path) {
     }
 }
 
+/// The paths are those of upstream's internal form, which has no `webhook` level.
 fn conversion(errs: &mut Errors, conversion: &Value, path: &Path) {
     required_one_of(errs, conversion, "strategy", path, &["None", "Webhook"]);
-    let webhook = some(conversion, "webhook");
+    let webhook = field(conversion, "webhook");
+    let (config, versions) = (some(webhook, "clientConfig"), list(webhook, "conversionReviewVersions"));
+    let (config_path, versions_path) = (path.child("webhookClientConfig"), path.child("conversionReviewVersions"));
     if text(conversion, "strategy") != "Webhook" {
-        if webhook.is_some() {
-            let detail = "should not be set when strategy is not set to Webhook";
-            errs.push(FieldError::forbidden(path.child("webhook"), detail));
+        for (_, at) in [(config.is_some(), config_path), (!versions.is_empty(), versions_path)]
+            .into_iter()
+            .filter(|(is_set, _)| *is_set)
+        {
+            errs.push(FieldError::forbidden(at, "should not be set when strategy is not set to Webhook"));
         }
         return;
     }
-    let at = path.child("webhook");
-    let config = webhook.and_then(|w| some(w, "clientConfig"));
-    let client = at.child("clientConfig");
     match config {
-        None => errs.push(FieldError::required(client, "required when strategy is set to Webhook")),
-        Some(config) => super::webhooks::client(errs, config, &client),
+        None => errs.push(FieldError::required(config_path, "required when strategy is set to Webhook")),
+        Some(config) => super::webhooks::client(errs, config, &config_path),
     }
-    let versions = list(webhook.unwrap_or(&Value::Null), "conversionReviewVersions");
-    super::webhooks::review_versions(errs, versions, &at.child("conversionReviewVersions"));
+    super::webhooks::review_versions(errs, versions, &versions_path);
 }
 
 /// Objects may be stored in each of these versions: none of them may be taken away before.
@@ -308,7 +362,6 @@ pub(crate) fn change(errs: &mut Errors, new: &Value, old: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     /// Definitions with a version for each of these rules: the schemas of which something is told.
     #[test]

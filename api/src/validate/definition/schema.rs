@@ -2,15 +2,16 @@
 //!
 //! Source: Kubernetes documentation, "Specifying a structural schema".
 
-use crate::schema::{Constraints, Pattern};
-use crate::validate::check::{Errors, Path, flag, list, some, text};
+use super::keywords::{self, PRESERVE, is_set};
+use crate::schema::Constraints;
+use crate::validate::check::{Errors, Path, entries, field, flag, indexed, list, some, text};
 use crate::validate::error::FieldError;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-/// How deep schemas may lie in each other.
-const DEPTH_MAX: usize = 64;
 /// What is wrong is told so often at most: a schema has thousands of places.
 const PROBLEMS_MAX: usize = 100;
+const EMBEDDED: &str = "x-kubernetes-embedded-resource";
+const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 
 /// Where a schema stands, which decides what it must say.
 #[derive(Clone, Copy, PartialEq)]
@@ -21,274 +22,167 @@ enum Level {
 }
 
 pub(super) fn check(errs: &mut Errors, schema: &Value, path: &Path) {
-    let before = errs.len();
-    structure(errs, schema, Level::Root, path, 0);
-    if errs.len() == before {
-        defaults(errs, schema, path);
+    let first = errs.len();
+    if flag(schema, "nullable") {
+        errs.push(FieldError::forbidden(path.child("nullable"), "nullable cannot be true at the root"));
     }
-    errs.truncate(before + PROBLEMS_MAX);
+    // This also bounds the depth of what follows.
+    if keywords::check(errs, schema, path, 0) {
+        let before = errs.len();
+        structure(errs, schema, Level::Root, path);
+        compositions(schema, path).for_each(|(inner, at)| declared(errs, inner, &at, schema, path));
+        if errs.len() == before {
+            defaults(errs, schema, path);
+        }
+    }
+    errs.truncate(first + PROBLEMS_MAX);
 }
 
-fn structure(errs: &mut Errors, schema: &Value, level: Level, path: &Path, depth: usize) {
-    if depth > DEPTH_MAX {
-        errs.push(FieldError::invalid_unshown(path, format!("schemas lie more than {DEPTH_MAX} deep in each other")));
-        return;
-    }
+fn structure(errs: &mut Errors, schema: &Value, level: Level, path: &Path) {
     kind(errs, schema, level, path);
-    forbidden(errs, schema, path);
-    lists(errs, schema, path);
-    told_apart(errs, schema, path);
-    if let Some(pattern) = some(schema, "pattern").and_then(Value::as_str)
-        && let Some(why) = Pattern::new(pattern).problem()
-    {
-        let detail = format!("must be a valid regular expression, but isn't: {why}");
-        errs.push(FieldError::invalid(path.child("pattern"), pattern, detail));
-    }
-    if let Some(items) = some(schema, "items") {
-        match items.is_object() {
-            true => structure(errs, items, Level::Item, &path.child("items"), depth + 1),
-            false => {
-                errs.push(FieldError::forbidden(path.child("items"), "items must be a schema object and not an array"))
-            }
+    match some(schema, "items") {
+        Some(items) => structure(errs, items, Level::Item, &path.child("items")),
+        None if text(schema, "type") == "array" => {
+            errs.push(FieldError::required(path.child("items"), "must be specified"))
         }
+        None => {}
     }
-    if let Some(inner) = some(schema, "additionalProperties").filter(|a| a.is_object()) {
-        structure(errs, inner, Level::Field, &path.child("additionalProperties"), depth + 1);
+    if let Some(inner) = some(schema, "additionalProperties").filter(|inner| inner.is_object()) {
+        structure(errs, inner, Level::Field, &path.child("additionalProperties"));
     }
-    let properties = schema.get("properties").and_then(Value::as_object);
-    for (key, inner) in properties.into_iter().flatten() {
-        let at = path.child("properties").key(key);
-        match (key.as_str(), level == Level::Root || flag(schema, "x-kubernetes-embedded-resource")) {
-            ("apiVersion" | "kind", true) if text(inner, "type") != "string" => {
-                errs.push(FieldError::invalid(at.child("type"), text(inner, "type"), "must be string"));
-            }
-            ("metadata", true) => metadata(errs, inner, &at),
-            _ => structure(errs, inner, Level::Field, &at, depth + 1),
-        }
+    for (name, inner) in entries(schema, "properties") {
+        structure(errs, inner, Level::Field, &path.child("properties").key(name));
     }
-    compositions(errs, schema, &Outer { schema, path: path.clone() }, path, depth);
-}
-
-/// What a composition may only say less about.
-struct Outer<'s> {
-    schema: &'s Value,
-    path: Path,
-}
-
-impl<'s> Outer<'s> {
-    /// The part that a member of an object is held to.
-    fn property(&self, name: &str) -> Option<Outer<'s>> {
-        let named = self.schema.get("properties").and_then(|p| p.get(name));
-        let named = named.map(|schema| Outer { schema, path: self.path.child("properties").key(name) });
-        named.or_else(|| self.part("additionalProperties"))
+    for key in [PRESERVE, EMBEDDED].into_iter().filter(|key| flag(schema, key) && flag(schema, INT_OR_STRING)) {
+        errs.push(FieldError::invalid(path.child(key), true, format!("must be false if {INT_OR_STRING} is true")));
     }
-
-    fn part(&self, key: &str) -> Option<Outer<'s>> {
-        let schema = some(self.schema, key).filter(|inner| inner.is_object())?;
-        Some(Outer { schema, path: self.path.child(key) })
+    if level == Level::Root || flag(schema, EMBEDDED) {
+        resource(errs, schema, level == Level::Root, path);
     }
-}
-
-fn compositions(errs: &mut Errors, schema: &Value, outer: &Outer<'_>, path: &Path, depth: usize) {
-    for key in ["allOf", "anyOf", "oneOf"] {
-        for (i, inner) in list(schema, key).iter().enumerate() {
-            narrowing(errs, inner, outer, &path.child(key).index(i), depth + 1);
-        }
-    }
-    if let Some(inner) = some(schema, "not") {
-        narrowing(errs, inner, outer, &path.child("not"), depth + 1);
-    }
+    narrowings(errs, schema, path, true);
 }
 
 fn kind(errs: &mut Errors, schema: &Value, level: Level, path: &Path) {
     let (kind, at) = (text(schema, "type"), path.child("type"));
-    let open = flag(schema, "x-kubernetes-int-or-string") || flag(schema, "x-kubernetes-preserve-unknown-fields");
-    if kind.is_empty() && (level == Level::Root || !open) {
+    if flag(schema, EMBEDDED) && kind != "object" {
+        errs.push(FieldError::invalid(at, kind, format!("must be object if {EMBEDDED} is true")));
+    } else if kind.is_empty() && (level == Level::Root || !flag(schema, INT_OR_STRING) && !flag(schema, PRESERVE)) {
         let detail = match level {
             Level::Root => "must not be empty at the root",
             Level::Item => "must not be empty for specified array items",
             Level::Field => "must not be empty for specified object fields",
         };
         errs.push(FieldError::required(at, detail));
-    } else if flag(schema, "x-kubernetes-embedded-resource") && kind != "object" {
-        errs.push(FieldError::invalid(at, kind, "must be object if x-kubernetes-embedded-resource is true"));
     } else if level == Level::Root && kind != "object" {
         errs.push(FieldError::invalid(at, kind, "must be object at the root"));
-    } else if !matches!(kind, "" | "string" | "integer" | "number" | "boolean" | "array" | "object") {
-        errs.push(FieldError::not_supported(at, kind, &["array", "boolean", "integer", "number", "object", "string"]));
     }
 }
 
-/// What OpenAPI has and structural schemas do not.
-fn forbidden(errs: &mut Errors, schema: &Value, path: &Path) {
-    for key in [
-        "definitions",
-        "dependencies",
-        "deprecated",
-        "discriminator",
-        "id",
-        "patternProperties",
-        "readOnly",
-        "writeOnly",
-        "xml",
-        "$ref",
-    ] {
-        let is_set = |v: &Value| v.as_object().is_none_or(|m| !m.is_empty()) && v != "" && v != false;
-        if some(schema, key).is_some_and(is_set) {
-            errs.push(FieldError::forbidden(path.child(key), format!("{key} is not supported")));
-        }
-    }
-    if flag(schema, "uniqueItems") {
-        let detail = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
-        errs.push(FieldError::forbidden(path.child("uniqueItems"), detail));
-    }
-    let has_properties = schema.get("properties").and_then(Value::as_object).is_some_and(|p| !p.is_empty());
-    match some(schema, "additionalProperties") {
-        Some(Value::Bool(false)) => {
-            errs.push(FieldError::forbidden(
-                path.child("additionalProperties"),
-                "additionalProperties cannot be set to false",
-            ));
-        }
-        Some(other) if !other.is_boolean() && !other.is_object() => {
-            let detail = "must be a schema or true";
-            errs.push(FieldError::invalid(path.child("additionalProperties"), other.clone(), detail));
-        }
-        Some(_) if has_properties => {
-            let detail = "additionalProperties and properties are mutual exclusive";
-            errs.push(FieldError::forbidden(path.child("additionalProperties"), detail));
-        }
-        _ => {}
-    }
-}
-
-fn lists(errs: &mut Errors, schema: &Value, path: &Path) {
-    let is_array = text(schema, "type") == "array";
-    if is_array && some(schema, "items").is_none() {
-        errs.push(FieldError::required(path.child("items"), "must be specified"));
-    }
-    let list_type = text(schema, "x-kubernetes-list-type");
-    let at = path.child("x-kubernetes-list-type");
-    if !list_type.is_empty() && !is_array {
-        let detail = "must be array if x-kubernetes-list-type is specified";
-        errs.push(FieldError::invalid(path.child("type"), text(schema, "type"), detail));
-    }
-    if !matches!(list_type, "" | "atomic" | "set" | "map") {
-        errs.push(FieldError::not_supported(at, list_type, &["atomic", "map", "set"]));
-    }
-    let keys = list(schema, "x-kubernetes-list-map-keys");
-    let at = path.child("x-kubernetes-list-map-keys");
-    if list_type == "map" && keys.is_empty() {
-        errs.push(FieldError::required(at, "must not be empty if x-kubernetes-list-type is map"));
-    } else if list_type != "map" && !keys.is_empty() {
-        errs.push(FieldError::invalid(
-            path.child("x-kubernetes-list-type"),
-            list_type,
-            "must be map if x-kubernetes-list-map-keys is non-empty",
+/// The schema of a whole object: the root, or an embedded resource.
+fn resource(errs: &mut Errors, schema: &Value, is_root: bool, path: &Path) {
+    if some(schema, "additionalProperties").is_some() {
+        errs.push(FieldError::forbidden(
+            path.child("additionalProperties"),
+            "must not be used at the root or in an embedded resource",
         ));
-    } else {
-        let properties = schema.get("items").and_then(|items| items.get("properties"));
-        let missing = |key: &&Value| key.as_str().is_none_or(|key| properties.and_then(|p| p.get(key)).is_none());
-        for key in keys.iter().filter(missing) {
-            let detail = "entries must all be names of item properties";
-            errs.push(FieldError::invalid(&at, key.clone(), detail));
+    }
+    if flag(schema, EMBEDDED) && !flag(schema, PRESERVE) && !is_set(schema, "properties") {
+        errs.push(FieldError::required(
+            path.child("properties"),
+            format!("must not be empty if {EMBEDDED} is true without {PRESERVE}"),
+        ));
+    }
+    for (name, kind) in [("apiVersion", "string"), ("kind", "string"), ("metadata", "object")] {
+        let Some(inner) = some(field(schema, "properties"), name) else { continue };
+        let at = path.child("properties").key(name);
+        if text(inner, "type") != kind {
+            errs.push(FieldError::invalid(at.child("type"), text(inner, "type"), format!("must be {kind}")));
+        }
+        if is_root && some(inner, "default").is_some() {
+            errs.push(FieldError::forbidden(at.child("default"), format!("must not be set in top-level {name}")));
+        }
+        let open = ["additionalProperties", PRESERVE, "nullable", "anyOf", "oneOf", "allOf", "not"];
+        let restricts_more = || {
+            entries(inner, "properties").any(|(key, _)| !matches!(key, "name" | "generateName"))
+                || open.iter().any(|key| is_set(inner, key))
+        };
+        if is_root && name == "metadata" && restricts_more() {
+            let detail =
+                "must not specify anything other than name and generateName, but metadata is implicitly specified";
+            errs.push(FieldError::forbidden(at, detail));
         }
     }
 }
 
-/// The items of a set or a map are told apart by values that are always there, or as a whole.
-///
-/// Source: Kubernetes API reference, `x-kubernetes-list-type`, `x-kubernetes-list-map-keys`.
-fn told_apart(errs: &mut Errors, schema: &Value, path: &Path) {
-    let list_type = text(schema, "x-kubernetes-list-type");
-    let Some(items) = some(schema, "items").filter(|_| matches!(list_type, "set" | "map")) else { return };
-    let at = path.child("items");
-    if flag(items, "nullable") {
-        let detail = format!("cannot be nullable when x-kubernetes-list-type is {list_type}");
-        errs.push(FieldError::forbidden(at.child("nullable"), detail));
-    }
-    let own = match text(items, "type") {
-        // A list is one value where nothing else is said, an object is not.
-        "array" if !matches!(text(items, "x-kubernetes-list-type"), "" | "atomic") => "x-kubernetes-list-type",
-        "object" if text(items, "x-kubernetes-map-type") != "atomic" => "x-kubernetes-map-type",
-        _ => "",
-    };
-    if list_type == "set" && !own.is_empty() {
-        let detail = "must be atomic as item of a list with x-kubernetes-list-type=set";
-        let found = some(items, "x-kubernetes-list-type").cloned().unwrap_or_default();
-        errs.push(FieldError::invalid(at.child(own), found, detail));
-    }
-    for key in list(schema, "x-kubernetes-list-map-keys").iter().filter_map(Value::as_str) {
-        let Some(property) = items.get("properties").and_then(|all| all.get(key)) else { continue };
-        let (at, what) = (at.child("properties").key(key), "this property is in x-kubernetes-list-map-keys, so it");
-        let is_there = list(items, "required").iter().any(|name| name == key) || some(property, "default").is_some();
-        if !is_there {
-            let detail = format!("{what} must have a default or be a required property");
-            errs.push(FieldError::required(at.child("default"), detail));
+fn compositions<'a>(schema: &'a Value, path: &'a Path) -> impl Iterator<Item = (&'a Value, Path)> {
+    let listed = ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|key| indexed(schema, key, path));
+    listed.chain(some(schema, "not").map(|inner| (inner, path.child("not"))))
+}
+
+/// The compositions of a schema. With `allows_types`, an `anyOf` may spell out "integer or string", there or in the first `allOf`.
+fn narrowings(errs: &mut Errors, schema: &Value, path: &Path, allows_types: bool) {
+    let types = json!([{"type": "integer"}, {"type": "string"}]);
+    let spelled_out = [schema, list(schema, "allOf").first().unwrap_or(&Value::Null)]
+        .map(|holder| some(holder, "anyOf").filter(|all| allows_types && **all == types));
+    for (inner, at) in compositions(schema, path) {
+        if spelled_out[0].is_some() && list(schema, "anyOf").iter().any(|one| std::ptr::eq(one, inner)) {
+            continue;
         }
-        if flag(property, "nullable") {
-            errs.push(FieldError::forbidden(at.child("nullable"), format!("{what} cannot be nullable")));
-        }
+        let is_first = list(schema, "allOf").first().is_some_and(|first| std::ptr::eq(first, inner));
+        narrowing(errs, inner, &at, is_first && spelled_out[1].is_some());
     }
 }
 
-/// Of its metadata an object may restrict names only: the rest is what it is in every object.
-fn metadata(errs: &mut Errors, schema: &Value, path: &Path) {
-    if text(schema, "type") != "object" {
-        errs.push(FieldError::invalid(path.child("type"), text(schema, "type"), "must be object"));
-    }
-    let properties = schema.get("properties").and_then(Value::as_object);
-    let others = properties.into_iter().flatten().any(|(key, _)| !matches!(key.as_str(), "name" | "generateName"));
-    let open = [
+/// A schema in a composition may restrict values, but not describe them.
+fn narrowing(errs: &mut Errors, schema: &Value, path: &Path, allows_types: bool) {
+    const DESCRIBING: [&str; 13] = [
+        "type",
         "additionalProperties",
-        "x-kubernetes-preserve-unknown-fields",
+        "title",
+        "description",
         "default",
         "nullable",
-        "anyOf",
-        "oneOf",
-        "allOf",
-        "not",
+        PRESERVE,
+        EMBEDDED,
+        INT_OR_STRING,
+        "x-kubernetes-list-type",
+        "x-kubernetes-list-map-keys",
+        "x-kubernetes-map-type",
+        "x-kubernetes-validations",
     ];
-    if others || open.iter().any(|key| some(schema, key).is_some_and(|v| *v != false)) {
-        let detail = "must not specify anything other than name and generateName, but metadata is implicitly specified";
-        errs.push(FieldError::forbidden(path, detail));
+    for key in DESCRIBING.into_iter().filter(|key| is_set(schema, key)) {
+        errs.push(FieldError::forbidden(path.child(key), "must be empty to be structural"));
     }
+    for (name, inner) in entries(schema, "properties") {
+        let at = path.child("properties").key(name);
+        if name == "metadata" {
+            errs.push(FieldError::forbidden(&at, "must not be specified in a nested context"));
+        }
+        narrowing(errs, inner, &at, false);
+    }
+    if let Some(inner) = some(schema, "items") {
+        narrowing(errs, inner, &path.child("items"), false);
+    }
+    narrowings(errs, schema, path, allows_types);
 }
 
-/// A schema in a composition: it may say less about what `outer` has, and nothing new.
-fn narrowing(errs: &mut Errors, schema: &Value, outer: &Outer<'_>, path: &Path, depth: usize) {
-    if depth > DEPTH_MAX {
-        errs.push(FieldError::invalid_unshown(path, format!("schemas lie more than {DEPTH_MAX} deep in each other")));
-        return;
-    }
-    // `x-kubernetes-int-or-string: true` is written with its two types.
-    let types = flag(outer.schema, "x-kubernetes-int-or-string");
-    for key in ["type", "additionalProperties", "title", "description", "default", "nullable"] {
-        if !(key == "type" && types) && some(schema, key).is_some_and(|v| *v != "" && *v != false) {
-            errs.push(FieldError::forbidden(path.child(key), "must be empty to be structural"));
-        }
-    }
-    for key in ["x-kubernetes-preserve-unknown-fields", "x-kubernetes-embedded-resource", "x-kubernetes-int-or-string"]
-    {
-        if flag(schema, key) {
-            errs.push(FieldError::forbidden(path.child(key), "must be false to be structural"));
-        }
-    }
-    let properties = schema.get("properties").and_then(Value::as_object);
-    for (key, inner) in properties.into_iter().flatten() {
-        let at = path.child("properties").key(key);
-        match outer.property(key) {
-            Some(outer) => narrowing(errs, inner, &outer, &at, depth + 1),
+/// What a composition at the root mentions is also declared outside of it, in `outer`. Upstream checks no other compositions.
+fn declared(errs: &mut Errors, schema: &Value, path: &Path, outer: &Value, outer_path: &Path) {
+    compositions(schema, path).for_each(|(inner, at)| declared(errs, inner, &at, outer, outer_path));
+    let properties = entries(schema, "properties").map(|(name, inner)| {
+        let found = some(field(outer, "properties"), name).or(some(outer, "additionalProperties"));
+        (inner, path.child("properties").key(name), found, outer_path.child("properties").key(name))
+    });
+    let items = some(schema, "items")
+        .map(|inner| (inner, path.child("items"), some(outer, "items"), outer_path.child("items")));
+    for (inner, at, found, found_path) in properties.chain(items) {
+        match found {
+            Some(found) => declared(errs, inner, &at, found, &found_path),
             None => {
-                let missing = outer.path.child("properties").key(key);
-                errs.push(FieldError::required(missing, format!("because it is defined in {}", String::from(at))));
+                errs.push(FieldError::required(found_path, format!("because it is defined in {}", String::from(at))))
             }
         }
     }
-    if let (Some(inner), Some(outer)) = (some(schema, "items"), outer.part("items")) {
-        narrowing(errs, inner, &outer, &path.child("items"), depth + 1);
-    }
-    compositions(errs, schema, outer, path, depth);
 }
 
 /// Defaults are values that their own schema takes.
@@ -297,6 +191,9 @@ fn defaults(errs: &mut Errors, schema: &Value, path: &Path) {
         let mut found = Vec::new();
         Constraints::read(schema).check(default, None, &mut found);
         let at = String::from(path.child("default"));
+        if has_unknown_fields(schema, default) {
+            errs.push(FieldError::invalid(&at, default.clone(), "must not have unknown fields"));
+        }
         let below =
             |field: &str| if field.is_empty() || field == "<nil>" { at.clone() } else { format!("{at}.{field}") };
         errs.extend(found.into_iter().map(|error| {
@@ -314,10 +211,27 @@ fn defaults(errs: &mut Errors, schema: &Value, path: &Path) {
     }
 }
 
+/// Whether pruning would remove something from the value.
+fn has_unknown_fields(schema: &Value, value: &Value) -> bool {
+    let is_unknown = |(key, member): (&String, &Value)| match some(field(schema, "properties"), key)
+        .or(some(schema, "additionalProperties"))
+    {
+        _ if flag(schema, EMBEDDED) && matches!(key.as_str(), "apiVersion" | "kind" | "metadata") => false,
+        Some(inner) => inner.is_object() && has_unknown_fields(inner, member),
+        None => !flag(schema, PRESERVE),
+    };
+    match value {
+        Value::Object(members) => members.iter().any(is_unknown),
+        Value::Array(items) => {
+            some(schema, "items").is_some_and(|inner| items.iter().any(|item| has_unknown_fields(inner, item)))
+        }
+        _ => false,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     /// A schema of a field `x`, and what is wrong with it: the end of the path, and some words.
     #[test]
@@ -385,13 +299,11 @@ mod tests {
             object(json!({"anyOf": [{"properties": {"a": {"type": "string"}}}]})),
             &[(".anyOf[0].properties[a].type", "must be empty to be structural")],
         );
-        check(
-            object(json!({"allOf": [{"properties": {"b": {"maxLength": 1}}}]})),
-            &[(".properties[b]", "because it is defined in s.properties[x].allOf[0].properties[b]")],
-        );
+        check(object(json!({"allOf": [{"properties": {"b": {"maxLength": 1}}}]})), &[]);
+        check(object(json!({"default": {"b": 5}})), &[(".default", "must not have unknown fields")]);
         check(object(json!({"default": {"a": 5}})), &[(".default.a", "must be of type string")]);
         let embedded = json!({"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true,
             "properties": {"metadata": {"type": "object", "properties": {"labels": {"type": "object"}}}}});
-        check(embedded, &[(".properties[metadata]", "must not specify anything other than name and generateName")]);
+        check(embedded, &[]);
     }
 }

@@ -71,8 +71,16 @@ pub(crate) fn init_containers(errs: &mut Errors, context: &Context, spec_path: &
 }
 
 pub(crate) fn ephemeral_containers(errs: &mut Errors, context: &Context, spec_path: &Path) {
-    const FORBIDDEN: [&str; 6] =
-        ["ports", "livenessProbe", "readinessProbe", "startupProbe", "lifecycle", "resizePolicy"];
+    const FORBIDDEN: [&str; 8] = [
+        "restartPolicy",
+        "restartPolicyRules",
+        "ports",
+        "livenessProbe",
+        "readinessProbe",
+        "startupProbe",
+        "lifecycle",
+        "resizePolicy",
+    ];
     let path = spec_path.child("ephemeralContainers");
     let others = list(context.spec, "containers").iter().chain(list(context.spec, "initContainers"));
     let targets: HashSet<&str> = others.map(|c| text(c, "name")).collect();
@@ -120,6 +128,7 @@ fn common(errs: &mut Errors, container: &Value, context: &Context, at: &Path) {
     required_one_of(errs, container, "imagePullPolicy", at, &["Always", "IfNotPresent", "Never"]);
     if let Some(resources) = some(container, "resources") {
         resources::requirements(errs, resources, &at.child("resources"));
+        resources::claim_references(errs, resources, &context.claims, &at.child("resources"));
     }
     resize_policy(errs, container, context, &at.child("resizePolicy"));
     if let Some(security) = some(container, "securityContext") {

@@ -2,9 +2,10 @@
 
 use crate::meta::names;
 use crate::quantity::Quantity;
-use crate::validate::check::{Errors, Path, invalid_all, list, required, some, text};
+use crate::validate::check::{Errors, Path, field, invalid_all, list, required, required_formatted, some, text};
 use crate::validate::error::FieldError;
 use serde_json::Value;
+use std::collections::HashMap;
 
 /// Fields of a pod that may stand in an environment variable.
 const ENV_FIELDS: [&str; 9] = [
@@ -63,13 +64,13 @@ pub(crate) fn env(errs: &mut Errors, container: &Value, path: &Path) {
 
 fn value_from(errs: &mut Errors, variable: &Value, from: &Value, path: &Path) {
     let mut sources = 0;
-    if let Some(field) = some(from, "fieldRef") {
+    if let Some(selector) = some(from, "fieldRef") {
         sources += 1;
-        object_field(errs, field, &ENV_FIELDS, &path.child("fieldRef"));
+        object_field(errs, selector, &ENV_FIELDS, &path.child("fieldRef"));
     }
-    if let Some(field) = some(from, "resourceFieldRef") {
+    if let Some(selector) = some(from, "resourceFieldRef") {
         sources += 1;
-        resource_field(errs, field, false, &path.child("resourceFieldRef"));
+        resource_field(errs, selector, false, &path.child("resourceFieldRef"));
     }
     for reference in ["configMapKeyRef", "secretKeyRef"] {
         if let Some(key) = some(from, reference) {
@@ -80,10 +81,9 @@ fn value_from(errs: &mut Errors, variable: &Value, from: &Value, path: &Path) {
     if let Some(file) = some(from, "fileKeyRef") {
         sources += 1;
         let at = path.child("fileKeyRef");
-        for key in ["key", "volumeName", "path"] {
-            required(errs, file, key, &at);
-        }
-        if !text(file, "path").is_empty() {
+        required_formatted(errs, file, "key", &at, names::env_var_name);
+        required_formatted(errs, file, "volumeName", &at, names::dns1123_label);
+        if required(errs, file, "path", &at) {
             crate::validate::check::local_non_reserved_path(errs, text(file, "path"), &at.child("path"));
         }
     }
@@ -141,6 +141,7 @@ pub(crate) fn resource_field(errs: &mut Errors, field: &Value, needs_container: 
     let shown = divisor.to_string();
     let (allowed, what): (&[&str], &str) = match resource {
         "limits.cpu" | "requests.cpu" => (&["1m", "1"], "1m and 1 are supported with the cpu resource"),
+        _ if !RESOURCE_FIELDS.contains(&resource) && !HUGE_PAGES.iter().any(|p| resource.starts_with(p)) => return,
         _ => (
             &["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"],
             "1, 1k, 1M, 1G, 1T, 1P, 1E, 1Ki, 1Mi, 1Gi, 1Ti, 1Pi, 1Ei are supported with the memory resource",
@@ -183,6 +184,23 @@ pub(crate) fn env_from(errs: &mut Errors, container: &Value, path: &Path) {
             0 => errs.push(FieldError::invalid(path, "", "must specify one of: `configMapRef` or `secretRef`")),
             1 => {}
             _ => errs.push(FieldError::invalid(path, "", "may not have more than one field specified at a time")),
+        }
+    }
+}
+
+/// Variables are read only from files in the pod's `emptyDir` volumes.
+pub(super) fn file_volumes(errs: &mut Errors, spec: &Value, path: &Path) {
+    let volumes: HashMap<_, _> = list(spec, "volumes").iter().map(|volume| (text(volume, "name"), volume)).collect();
+    for (container, at) in super::all_containers(spec, path) {
+        for (i, variable) in list(container, "env").iter().enumerate() {
+            let Some(file) = some(field(variable, "valueFrom"), "fileKeyRef") else { continue };
+            let (name, at) =
+                (text(file, "volumeName"), at.child("env").index(i).child("valueFrom.fileKeyRef.volumeName"));
+            match volumes.get(name) {
+                None => errs.push(FieldError::not_found(at, name)),
+                Some(volume) if some(volume, "emptyDir").is_some() => {}
+                Some(_) => errs.push(FieldError::invalid(at, name, "referenced volume must be of type emptyDir")),
+            }
         }
     }
 }

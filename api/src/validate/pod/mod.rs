@@ -1,5 +1,6 @@
 //! Pods and pod templates, in the order their parts are checked.
 
+mod annotations;
 mod containers;
 mod env;
 mod parts;
@@ -8,19 +9,31 @@ pub(crate) mod resources;
 mod restart;
 mod scheduling;
 mod security;
+mod status;
 mod update;
 mod volumes;
+mod windows;
 
-use super::check::{Errors, Path, int, invalid_all, list, some, text};
+use super::check::{Errors, Path, flag, formatted, indexed, int, invalid_all, list, max_bytes, some, text, texts};
 use super::error::FieldError;
 use super::metadata;
 use crate::meta::{self, names};
 use serde_json::Value;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 pub(crate) use parts::{ephemeral_containers, resize};
 pub(crate) use scheduling::tolerations;
-pub(crate) use update::{status_update, update};
+pub(crate) use status::status_update;
+pub(crate) use update::update;
+
+const CONTAINER_LISTS: [&str; 3] = ["containers", "initContainers", "ephemeralContainers"];
+/// The kernel's limit for a host name.
+const HOSTNAME_BYTES_MAX: usize = 64;
+
+/// The containers of all three lists, each with its path.
+fn all_containers<'a>(spec: &'a Value, path: &'a Path) -> impl Iterator<Item = (&'a Value, Path)> {
+    CONTAINER_LISTS.into_iter().flat_map(move |key| indexed(spec, key, path))
+}
 
 /// What the parts of a pod need to know of the whole.
 pub(crate) struct Context<'a> {
@@ -31,11 +44,14 @@ pub(crate) struct Context<'a> {
     pub grace_seconds: i64,
     /// Names of valid volumes, and whether each can be a block device.
     pub volumes: HashMap<String, bool>,
+    /// Names of the pod's `resourceClaims`.
+    pub claims: HashSet<&'a str>,
 }
 
 pub(crate) fn create(errs: &mut Errors, pod: &Value) {
     metadata::create(errs, true, pod, metadata::subdomain);
     whole(errs, pod);
+    annotations::match_fields(errs, pod, &Path::new("spec"));
     let spec = pod.get("spec").unwrap_or(&Value::Null);
     let path = Path::new("spec");
     if !list(spec, "ephemeralContainers").is_empty() {
@@ -51,7 +67,11 @@ pub(crate) fn create(errs: &mut Errors, pod: &Value) {
 pub(crate) fn whole(errs: &mut Errors, pod: &Value) {
     let spec = pod.get("spec").unwrap_or(&Value::Null);
     let path = Path::new("spec");
+    annotations::values(errs, pod, &Path::new("metadata.annotations"));
     pod_spec(errs, spec, meta::name(pod), &path);
+    if meta::annotation(pod, annotations::MIRROR).is_some() && !list(spec, "resourceClaims").is_empty() {
+        errs.push(FieldError::forbidden(path.child("resourceClaims"), "static pods do not support ResourceClaims"));
+    }
     if text(spec, "serviceAccountName").is_empty() {
         for (i, volume) in list(spec, "volumes").iter().enumerate() {
             for (j, source) in meta::list_at(volume, &["projected", "sources"]).iter().enumerate() {
@@ -63,7 +83,7 @@ pub(crate) fn whole(errs: &mut Errors, pod: &Value) {
             }
         }
     }
-    for name in ["containers", "initContainers"] {
+    for name in CONTAINER_LISTS {
         for (i, container) in list(spec, name).iter().enumerate() {
             let image = text(container, "image");
             if image != image.trim() {
@@ -76,11 +96,13 @@ pub(crate) fn whole(errs: &mut Errors, pod: &Value) {
 
 /// A pod template inside a workload.
 pub(crate) fn template(errs: &mut Errors, template: &Value, path: &Path) {
-    let at = path.child("metadata");
-    metadata::labels(errs, meta::labels(template), &at.child("labels"));
-    metadata::annotations(errs, meta::annotations(template), &at.child("annotations"));
+    // Upstream leaves `metadata` out of these paths.
+    metadata::labels(errs, meta::labels(template), &path.child("labels"));
+    metadata::annotations(errs, meta::annotations(template), &path.child("annotations"));
+    annotations::values(errs, template, &path.child("annotations"));
     let spec = template.get("spec").unwrap_or(&Value::Null);
     pod_spec(errs, spec, "", &path.child("spec"));
+    annotations::match_fields(errs, template, &path.child("spec"));
     if !list(spec, "ephemeralContainers").is_empty() {
         let at = path.child("spec").child("ephemeralContainers");
         errs.push(FieldError::forbidden(at, "ephemeral containers not allowed in pod template"));
@@ -93,10 +115,11 @@ pub(crate) fn pod_spec(errs: &mut Errors, spec: &Value, name: &str, path: &Path)
         name,
         grace_seconds: int(spec, "terminationGracePeriodSeconds").unwrap_or(30),
         volumes: HashMap::new(),
+        claims: texts(list(spec, "resourceClaims"), "name"),
     };
     context.volumes = volumes::volumes(errs, &context, &path.child("volumes"));
     resources::claims(errs, spec, path);
-    resources::pod_level(errs, spec, path);
+    resources::pod_level(errs, spec, &context.claims, path);
     containers::containers(errs, &context, &path.child("containers"));
     containers::init_containers(errs, &context, path);
     containers::ephemeral_containers(errs, &context, path);
@@ -110,26 +133,29 @@ pub(crate) fn pod_spec(errs: &mut Errors, spec: &Value, name: &str, path: &Path)
     );
     metadata::labels(errs, meta::map_at(spec, &["nodeSelector"]), &path.child("nodeSelector"));
     security::pod(errs, spec, path);
-    for (i, secret) in list(spec, "imagePullSecrets").iter().enumerate() {
-        super::check::required(errs, secret, "name", &path.child("imagePullSecrets").index(i));
-    }
     scheduling::affinity(errs, spec, &path.child("affinity"));
     scheduling::dns_config(errs, spec, path);
     readiness_gates(errs, spec, &path.child("readinessGates"));
     scheduling::gates(errs, spec, &path.child("schedulingGates"));
     scheduling::spread(errs, spec, &path.child("topologySpreadConstraints"));
+    windows::host_process(errs, spec, path);
     security::host_users(errs, spec, path);
+    hostname_override(errs, spec, path);
+    env::file_volumes(errs, spec, path);
     names_of(errs, spec, path);
     scheduling::tolerations(errs, list(spec, "tolerations"), &path.child("tolerations"));
     host_aliases(errs, spec, &path.child("hostAliases"));
     classes(errs, spec, path);
     super::check::one_of_if_set(errs, spec, "preemptionPolicy", path, &["PreemptLowerPriority", "Never"]);
     if let Some(overhead) = some(spec, "overhead") {
-        resources::amounts(errs, overhead, &path.child("overhead"));
+        resources::overhead(errs, overhead, &path.child("overhead"));
     }
     if let Some(os) = some(spec, "os") {
-        super::check::required_one_of(errs, os, "name", &path.child("os"), &["linux", "windows"]);
-        security::os(errs, spec, text(os, "name"), path);
+        match text(os, "name") {
+            "" => errs.push(FieldError::required(path.child("os").child("name"), "")),
+            name @ ("linux" | "windows") => security::os(errs, spec, name, path),
+            other => errs.push(FieldError::not_supported(path.child("os"), other, &["linux", "windows"])),
+        }
     }
 }
 
@@ -178,4 +204,18 @@ fn names_of(errs: &mut Errors, spec: &Value, path: &Path) {
     }
     check(errs, "hostname", names::dns1123_label);
     check(errs, "subdomain", names::dns1123_label);
+}
+
+fn hostname_override(errs: &mut Errors, spec: &Value, path: &Path) {
+    if some(spec, "hostnameOverride").is_none() {
+        return;
+    }
+    for key in ["setHostnameAsFQDN", "hostNetwork"].into_iter().filter(|key| flag(spec, key)) {
+        errs.push(FieldError::forbidden(
+            path.child("hostnameOverride"),
+            format!("may not be specified when {key} is true"),
+        ));
+    }
+    max_bytes(errs, spec, "hostnameOverride", path, HOSTNAME_BYTES_MAX);
+    formatted(errs, spec, "hostnameOverride", path, names::dns1123_subdomain);
 }

@@ -1,102 +1,115 @@
-//! Changes of a running pod through paths of their own: resources (`resize`), containers to look into it
-//! (`ephemeralcontainers`).
+//! Changes of a running pod through its subresources `resize` and `ephemeralcontainers`.
 
-use super::whole;
+use super::annotations::MIRROR;
 use crate::meta;
 use crate::strategy::qos_class;
-use crate::validate::check::{Errors, Path, list, text};
+use crate::validate::check::{Errors, Path, entries, field, indexed, list, some, text};
 use crate::validate::error::FieldError;
-use crate::validate::metadata;
-use serde_json::{Map, Value};
+use serde_json::Value;
+use std::collections::{BTreeMap, HashMap};
 
-const MIRROR: &str = "kubernetes.io/config.mirror";
-
-fn spec_of(pod: &Value) -> &Value {
-    pod.get("spec").unwrap_or(&Value::Null)
-}
-
-/// Both paths judge the pod as a whole first. False when nothing more needs to be said.
-fn begin(errs: &mut Errors, new: &Value, old: &Value, what: &str) -> bool {
-    metadata::update(errs, new, old);
-    whole(errs, new);
-    if meta::annotation(old, MIRROR).is_some() {
-        errs.push(FieldError::forbidden("", format!("static pods {what}")));
-    }
-    errs.is_empty()
-}
+/// The path of an error that concerns no field.
+const NO_FIELD: &str = "[]";
 
 pub(crate) fn resize(errs: &mut Errors, new: &Value, old: &Value) {
-    if !begin(errs, new, old, "cannot be resized") {
+    let (spec, was, path) = (field(new, "spec"), field(old, "spec"), Path::new("spec"));
+    let is_static = meta::annotation(old, MIRROR).is_some();
+    if is_static || meta::str_at(was, &["os", "name"]) == "windows" {
+        let what = if is_static { "static" } else { "windows" };
+        *errs = vec![FieldError::forbidden(NO_FIELD, format!("{what} pods cannot be resized"))];
         return;
-    }
-    let (spec, was, path) = (spec_of(new), spec_of(old), Path::new("spec"));
-    if text(was.get("os").unwrap_or(&Value::Null), "name") == "windows" {
-        errs.push(FieldError::forbidden("", "windows pods cannot be resized"));
     }
     if qos_class(old) != qos_class(new) {
-        let detail = "Pod QOS Class may not change as a result of resizing";
-        errs.push(FieldError::invalid(&path, qos_class(old), detail));
+        errs.push(FieldError::invalid(&path, qos_class(old), "Pod QOS Class may not change as a result of resizing"));
+    }
+    if some(was, "resources").is_some() && some(spec, "resources").is_none() {
+        errs.push(FieldError::forbidden(path.child("resources"), "pod-level resources cannot be removed"));
+    } else if !only_resized(errs, spec, was, &path, "pod-level resource") {
+        errs.push(FieldError::forbidden(&path, "only cpu and memory resources are mutable at pod-level"));
+    }
+    if !same_containers(errs, spec, was, &path) {
         return;
     }
-    let mut refused: Vec<&str> = Vec::new();
-    for name in ["containers", "initContainers"] {
-        for (i, (container, before)) in list(spec, name).iter().zip(list(was, name)).enumerate() {
-            let sidecar = text(container, "restartPolicy") == "Always";
-            if name == "initContainers" && !sidecar {
-                if container != before {
-                    refused.push("resources for non-sidecar init containers are immutable");
+    for name in ["initContainers", "containers"] {
+        for ((container, at), before) in indexed(spec, name, &path).zip(list(was, name)) {
+            let is_valid = only_resized(errs, container, before, &at, "resource")
+                && some(container, "resizePolicy") == some(before, "resizePolicy");
+            match (is_valid, name) {
+                (true, "containers") => {}
+                (false, "containers") => {
+                    errs.push(FieldError::forbidden(&path, "only cpu and memory resources are mutable"))
                 }
-                continue;
-            }
-            let mut only_resources = container.get("resizePolicy") == before.get("resizePolicy");
-            let at = path.child(name).index(i).child("resources");
-            for key in ["limits", "requests"] {
-                let amounts = |c: &Value| meta::map_at(c, &["resources", key]).cloned().unwrap_or_default();
-                let (now, had) = (amounts(container), amounts(before));
-                if had.keys().any(|resource| is_resizable(resource) && !now.contains_key(resource)) {
-                    errs.push(FieldError::forbidden(at.child(key), format!("resource {key} cannot be removed")));
+                (false, _) => {
+                    errs.push(FieldError::forbidden(
+                        at,
+                        "only cpu and memory resources for init or sidecar containers are mutable",
+                    ));
                 }
-                only_resources &= fixed(&now) == fixed(&had);
-            }
-            if !only_resources {
-                refused.push(match name {
-                    "containers" => "only cpu and memory resources are mutable",
-                    _ => "only cpu and memory resources for sidecar containers are mutable",
-                });
+                (true, _) => {
+                    let restarts =
+                        list(container, "resizePolicy").iter().any(|p| text(p, "restartPolicy") == "RestartContainer");
+                    if restarts && container != before && text(container, "restartPolicy") != "Always" {
+                        let detail =
+                            "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
+                        errs.push(FieldError::forbidden(at, detail));
+                    }
+                }
             }
         }
     }
-    refused.dedup();
-    errs.extend(refused.into_iter().map(|detail| FieldError::forbidden(&path, detail)));
 }
 
-fn is_resizable(resource: &str) -> bool {
-    matches!(resource, "cpu" | "memory")
+fn same_containers(errs: &mut Errors, spec: &Value, was: &Value, path: &Path) -> bool {
+    let count = errs.len();
+    for name in ["containers", "initContainers"] {
+        if list(spec, name).len() != list(was, name).len() {
+            errs.push(FieldError::forbidden(path.child(name), format!("{name} may not be added or removed on resize")));
+            continue;
+        }
+        for ((container, at), before) in indexed(spec, name, path).zip(list(was, name)) {
+            if text(container, "name") != text(before, "name") {
+                errs.push(FieldError::forbidden(
+                    at.child("name"),
+                    format!("{name} may not be renamed or reordered on resize"),
+                ));
+            }
+        }
+    }
+    errs.len() == count
 }
 
-/// Amounts that a running container keeps.
-fn fixed(amounts: &Map<String, Value>) -> Map<String, Value> {
-    amounts.iter().filter(|(name, _)| !is_resizable(name)).map(|(k, v)| (k.clone(), v.clone())).collect()
+/// Reports removed requests and limits of a container or pod. Returns whether its resources differ only in CPU and memory.
+fn only_resized(errs: &mut Errors, new: &Value, old: &Value, path: &Path, subject: &str) -> bool {
+    let (new, old) = (field(new, "resources"), field(old, "resources"));
+    let mut is_same = some(new, "claims") == some(old, "claims");
+    for key in ["requests", "limits"] {
+        if entries(old, key).any(|(name, _)| some(field(new, key), name).is_none()) {
+            errs.push(FieldError::forbidden(
+                path.child("resources").child(key),
+                format!("{subject} {key} cannot be removed"),
+            ));
+        }
+        let fixed =
+            |of| entries(of, key).filter(|(name, _)| !matches!(*name, "cpu" | "memory")).collect::<BTreeMap<_, _>>();
+        is_same &= fixed(new) == fixed(old);
+    }
+    is_same
 }
 
 pub(crate) fn ephemeral_containers(errs: &mut Errors, new: &Value, old: &Value) {
-    if !begin(errs, new, old, "do not support ephemeral containers") {
+    if meta::annotation(old, MIRROR).is_some() {
+        *errs = vec![FieldError::forbidden(NO_FIELD, "static pods do not support ephemeral containers")];
         return;
     }
-    let at = Path::new("spec").child("ephemeralContainers");
-    let now = list(spec_of(new), "ephemeralContainers");
-    for container in list(spec_of(old), "ephemeralContainers") {
-        let name = text(container, "name");
-        match now.iter().find(|c| text(c, "name") == name) {
-            None => {
-                let detail = format!("existing ephemeral containers {name:?} may not be removed\n");
-                errs.push(FieldError::forbidden(&at, detail));
-            }
-            Some(found) if found != container => {
-                let detail = format!("existing ephemeral containers {name:?} may not be changed\n");
-                errs.push(FieldError::forbidden(&at, detail));
-            }
-            Some(_) => {}
-        }
+    let all = |pod| meta::list_at(pod, &["spec", "ephemeralContainers"]).iter().map(|c| (text(c, "name"), c));
+    let now: HashMap<&str, &Value> = all(new).collect();
+    for (name, container) in all(old) {
+        let verb = match now.get(name) {
+            None => "removed",
+            Some(found) if *found != container => "changed",
+            Some(_) => continue,
+        };
+        let detail = format!("existing ephemeral containers {name:?} may not be {verb}\n");
+        errs.push(FieldError::forbidden("spec.ephemeralContainers", detail));
     }
 }

@@ -43,10 +43,30 @@ pub(crate) fn lifecycle(errs: &mut Errors, container: &Value, context: &Context,
             handler(errs, found, context, &path.child(hook));
         }
     }
-    if some(lifecycle, "stopSignal").is_some() && some(context.spec, "os").is_none() {
-        let detail = "may not be set for containers with empty `spec.os.name`";
-        errs.push(FieldError::forbidden(path.child("stopSignal"), detail));
+    let Some(signal) = some(lifecycle, "stopSignal").and_then(Value::as_str) else { return };
+    match some(context.spec, "os").map(|os| text(os, "name")) {
+        None => {
+            let detail = "may not be set for containers with empty `spec.os.name`";
+            errs.push(FieldError::forbidden(path.child("stopSignal"), detail));
+        }
+        Some("windows") => one_of(errs, lifecycle, "stopSignal", &path, &["SIGKILL", "SIGTERM"]),
+        Some("linux") if !is_linux_signal(signal) => {
+            errs.push(FieldError::invalid(
+                path.child("stopSignal"),
+                signal,
+                "must be the name of a signal, such as SIGTERM",
+            ));
+        }
+        Some(_) => {}
     }
+}
+
+fn is_linux_signal(signal: &str) -> bool {
+    const NAMES: &str = "ABRT ALRM BUS CHLD CLD CONT FPE HUP ILL INT IO IOT KILL PIPE POLL PROF PWR QUIT SEGV STKFLT STOP SYS TERM \
+        TRAP TSTP TTIN TTOU URG USR1 USR2 VTALRM WINCH XCPU XFSZ RTMIN RTMAX";
+    let Some(name) = signal.strip_prefix("SIG") else { return false };
+    let is_real_time = |prefix: &str, last: u8| (1..=last).any(|n| name == format!("{prefix}{n}"));
+    NAMES.split(' ').any(|known| known == name) || is_real_time("RTMIN+", 15) || is_real_time("RTMAX-", 14)
 }
 
 /// Exactly one way to ask.

@@ -1,8 +1,12 @@
 //! Requests and limits, of containers and of the pod as a whole.
 
-use crate::meta::names;
+use crate::defaults::pod::{container_totals, is_pod_level};
+use crate::meta::{self, names};
 use crate::quantity::Quantity;
-use crate::validate::check::{Errors, NEGATIVE, Path, invalid_all, list, required, some, text};
+use crate::validate::check::{
+    Errors, NEGATIVE, Path, entries, field, formatted_if_set, formatted_or_empty, indexed, invalid_all, list, quantity,
+    required_formatted, some, text,
+};
 use crate::validate::error::FieldError;
 use serde_json::{Map, Value};
 use std::cmp::Ordering;
@@ -12,20 +16,33 @@ use std::collections::HashSet;
 const STANDARD: [&str; 3] = ["cpu", "ephemeral-storage", "memory"];
 const HUGE_PAGES: &str = "hugepages-";
 
-fn is_native(name: &str) -> bool {
+/// Resources that come in whole numbers, beside the extended ones.
+const COUNTED: [&str; 9] = [
+    "pods",
+    "resourcequotas",
+    "services",
+    "replicationcontrollers",
+    "secrets",
+    "configmaps",
+    "persistentvolumeclaims",
+    "services.nodeports",
+    "services.loadbalancers",
+];
+
+pub(crate) fn is_native(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
 
 /// `example.com/gpu`: counted, never shared.
-fn is_extended(name: &str) -> bool {
+pub(crate) fn is_extended(name: &str) -> bool {
     !is_native(name) && !name.starts_with("requests.") && names::qualified_name(&format!("requests.{name}")).is_empty()
 }
 
 fn is_integer(name: &str) -> bool {
-    is_extended(name)
+    is_extended(name) || COUNTED.contains(&name)
 }
 
-fn can_overcommit(name: &str) -> bool {
+pub(crate) fn can_overcommit(name: &str) -> bool {
     is_native(name) && !name.starts_with(HUGE_PAGES)
 }
 
@@ -35,15 +52,12 @@ fn sorted(map: Option<&Value>) -> Vec<(&String, &Value)> {
     all
 }
 
-/// A list of amounts: no negative one, whole ones where a resource is counted.
-pub(crate) fn amounts(errs: &mut Errors, amounts: &Value, path: &Path) {
-    for (name, value) in sorted(Some(amounts)) {
-        resource_name(errs, name, &path.key(name));
-        amount(errs, name, value, &path.key(name));
-    }
+/// The overhead of a pod, which upstream validates as the limits of a container.
+pub(crate) fn overhead(errs: &mut Errors, amounts: &Value, path: &Path) {
+    requirements(errs, &serde_json::json!({"limits": amounts}), path);
 }
 
-fn resource_name(errs: &mut Errors, name: &str, path: &Path) {
+pub(crate) fn resource_name(errs: &mut Errors, name: &str, path: &Path) {
     invalid_all(errs, path, name, names::qualified_name(name));
     if !name.contains('/') {
         if !STANDARD.contains(&name) && !name.starts_with(HUGE_PAGES) {
@@ -64,7 +78,24 @@ pub(crate) fn amount(errs: &mut Errors, name: &str, value: &Value, path: &Path) 
     }
 }
 
+/// Huge pages come in whole pages.
+fn whole_pages(errs: &mut Errors, name: &str, value: &Value, path: &Path) {
+    let (Some(size), Some(quantity)) = (name.strip_prefix(HUGE_PAGES), Quantity::from_value(value)) else { return };
+    let size = Quantity::parse(size).ok().filter(|size| size.sign() == Ordering::Greater && size.is_integer());
+    if size.is_none_or(|size| quantity.value() % size.value() != 0) {
+        errs.push(FieldError::invalid(
+            path,
+            quantity.to_string(),
+            format!("{quantity} is not positive integer multiple of {name}"),
+        ));
+    }
+}
+
 pub(crate) fn requirements(errs: &mut Errors, resources: &Value, path: &Path) {
+    requirements_named(errs, resources, path, resource_name);
+}
+
+fn requirements_named(errs: &mut Errors, resources: &Value, path: &Path, resource_name: fn(&mut Errors, &str, &Path)) {
     let (limits_path, requests_path) = (path.child("limits"), path.child("requests"));
     let (limits, requests) = (some(resources, "limits"), some(resources, "requests"));
     let (mut base, mut huge) = (false, false);
@@ -72,6 +103,7 @@ pub(crate) fn requirements(errs: &mut Errors, resources: &Value, path: &Path) {
         let at = limits_path.key(name);
         resource_name(errs, name, &at);
         amount(errs, name, value, &at);
+        whole_pages(errs, name, value, &at);
         base |= matches!(name.as_str(), "cpu" | "memory");
         huge |= name.starts_with(HUGE_PAGES);
     }
@@ -79,6 +111,7 @@ pub(crate) fn requirements(errs: &mut Errors, resources: &Value, path: &Path) {
         let at = requests_path.key(name);
         resource_name(errs, name, &at);
         amount(errs, name, value, &at);
+        whole_pages(errs, name, value, &at);
         within_limit(errs, name, value, limits, &requests_path, &limits_path);
         base |= matches!(name.as_str(), "cpu" | "memory");
         huge |= name.starts_with(HUGE_PAGES);
@@ -113,41 +146,61 @@ fn within_limit(
 }
 
 /// Resources of the pod as a whole: what its containers ask for must fit in.
-pub(crate) fn pod_level(errs: &mut Errors, spec: &Value, spec_path: &Path) {
+pub(crate) fn pod_level(errs: &mut Errors, spec: &Value, claims: &HashSet<&str>, spec_path: &Path) {
     let Some(resources) = some(spec, "resources") else { return };
     let path = spec_path.child("resources");
-    for kind in ["limits", "requests"] {
-        for (name, _) in sorted(some(resources, kind)) {
-            if !matches!(name.as_str(), "cpu" | "memory") && !name.starts_with(HUGE_PAGES) {
-                errs.push(FieldError::not_supported(
-                    path.child(kind).key(name),
-                    name.clone(),
-                    &["cpu", "hugepages-", "memory"],
-                ));
+    if meta::str_at(spec, &["os", "name"]) == "windows" {
+        return;
+    }
+    if some(resources, "claims").is_some() {
+        errs.push(FieldError::forbidden(path.child("claims"), "claims may not be set for Resources at pod-level"));
+    }
+    requirements_named(errs, resources, &path, |errs, name, at| {
+        if !is_pod_level(name) {
+            errs.push(FieldError::not_supported(at, name, &["cpu", "hugepages-", "memory"]));
+        }
+    });
+    claim_references(errs, resources, claims, &path);
+    for kind in ["requests", "limits"] {
+        let totals = container_totals(spec.as_object(), kind);
+        for (name, total) in totals.iter().filter(|(name, _)| kind == "requests" || name.starts_with(HUGE_PAGES)) {
+            if let Some(own) = quantity(field(resources, kind), name).filter(|own| own < total) {
+                let detail = format!("must be greater than or equal to aggregate container {kind} of {total}");
+                errs.push(FieldError::invalid(path.child(kind).key(name), own.to_string(), detail));
             }
         }
     }
-    requirements(errs, resources, &path);
-    for (name, value) in sorted(some(resources, "requests")) {
-        let Some(own) = Quantity::from_value(value) else { continue };
-        let total: Quantity = list(spec, "containers")
-            .iter()
-            .filter_map(|c| c.pointer("/resources/requests").and_then(|r| r.get(name)).and_then(Quantity::from_value))
-            .sum();
-        if total > own {
-            let detail = format!("must be greater than or equal to aggregate container requests of {total}");
-            errs.push(FieldError::invalid(path.child("requests").key(name), own.to_string(), detail));
-        }
-    }
-    for (name, value) in sorted(some(resources, "limits")) {
-        let Some(own) = Quantity::from_value(value) else { continue };
-        for (i, container) in list(spec, "containers").iter().enumerate() {
-            let limit = container.pointer("/resources/limits").and_then(|r| r.get(name)).and_then(Quantity::from_value);
-            if let Some(limit) = limit.filter(|l| *l > own) {
-                let at = spec_path.child("containers").index(i).child("resources").child("limits").key(name);
+    for (container, at) in indexed(spec, "containers", &path) {
+        for (name, limit) in entries(field(container, "resources"), "limits") {
+            if let (Some(limit), Some(own)) = (Quantity::from_value(limit), quantity(field(resources, "limits"), name))
+                && limit > own
+            {
                 let detail = format!("must be less than or equal to pod limits of {own}");
-                errs.push(FieldError::invalid(at, limit.to_string(), detail));
+                errs.push(FieldError::invalid(at.key(name).child("limits"), limit.to_string(), detail));
             }
+        }
+    }
+}
+
+/// The claims that a container uses are among the pod's, and each is named once: as a whole or by its requests.
+pub(crate) fn claim_references(errs: &mut Errors, resources: &Value, known: &HashSet<&str>, path: &Path) {
+    let (mut names, mut seen) = (HashSet::new(), HashSet::new());
+    for (claim, at) in indexed(resources, "claims", path) {
+        let (name, request) = (text(claim, "name"), text(claim, "request"));
+        if name.is_empty() {
+            errs.push(FieldError::required(&at, ""));
+            continue;
+        }
+        formatted_or_empty(errs, claim, "request", &at, names::dns1123_label);
+        let is_repeated = !names.insert(name);
+        if is_repeated && (request.is_empty() || seen.contains(&(name, "")) || seen.contains(&(name, request))) {
+            errs.push(FieldError::duplicate(&at, name));
+        }
+        seen.insert((name, request));
+        if !known.contains(name) {
+            let mut error = FieldError::not_found(&at, name);
+            error.detail = "must be one of the names in pod.spec.resourceClaims".into();
+            errs.push(error);
         }
     }
 }
@@ -159,10 +212,11 @@ pub(crate) fn claims(errs: &mut Errors, spec: &Value, spec_path: &Path) {
         let at = spec_path.child("resourceClaims").index(i);
         let name = text(claim, "name");
         if !seen.insert(name) {
-            errs.push(FieldError::duplicate(&at, name));
+            errs.push(FieldError::duplicate(at.child("name"), name));
         }
-        if required(errs, claim, "name", &at) {
-            invalid_all(errs, &at.child("name"), name, names::dns1123_label(name));
+        required_formatted(errs, claim, "name", &at, names::dns1123_label);
+        for key in ["resourceClaimName", "resourceClaimTemplateName"] {
+            formatted_if_set(errs, claim, key, &at, names::dns1123_subdomain);
         }
         let (direct, template) = (some(claim, "resourceClaimName"), some(claim, "resourceClaimTemplateName"));
         match (direct, template) {

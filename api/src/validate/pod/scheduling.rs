@@ -1,7 +1,7 @@
 //! Where a pod may run: affinity, tolerations, spreading, gates; and its DNS settings.
 
 use crate::meta::names;
-use crate::validate::check::{Errors, Path, int, invalid_all, list, one_of_if_set, required, some, text};
+use crate::validate::check::{Errors, Path, entries, int, invalid_all, list, one_of_if_set, some, strings, text};
 use crate::validate::error::FieldError;
 use crate::validate::selectors::{label_selector, node_selector, node_selector_term};
 use serde_json::Value;
@@ -63,15 +63,29 @@ fn pod_term(errs: &mut Errors, term: &Value, at: &Path) {
 }
 
 fn match_label_keys(errs: &mut Errors, term: &Value, at: &Path) {
-    for field in ["matchLabelKeys", "mismatchLabelKeys"] {
-        let keys = list(term, field);
-        if !keys.is_empty() && some(term, "labelSelector").is_none() {
-            errs.push(FieldError::forbidden(at.child(field), "must not be specified when labelSelector is not set"));
+    let selector = some(term, "labelSelector");
+    for name in ["matchLabelKeys", "mismatchLabelKeys"].into_iter().filter(|name| !list(term, name).is_empty()) {
+        if selector.is_none() {
+            errs.push(FieldError::forbidden(at.child(name), "must not be specified when labelSelector is not set"));
+            continue;
         }
-        for (i, key) in keys.iter().enumerate() {
-            let key = key.as_str().unwrap_or_default();
-            invalid_all(errs, &at.child(field).index(i), key, names::qualified_name(key));
+        for (i, key) in strings(term, name).enumerate() {
+            invalid_all(errs, &at.child(name).index(i), key, names::qualified_name(key));
         }
+    }
+    // The server adds one requirement for each key, so only a second one is the writer's.
+    let keys: HashMap<&str, usize> = strings(term, "matchLabelKeys").zip(0..).collect();
+    let selector = selector.unwrap_or(&Value::Null);
+    let mut seen: HashSet<&str> = entries(selector, "matchLabels").map(|(key, _)| key).collect();
+    for key in list(selector, "matchExpressions").iter().map(|requirement| text(requirement, "key")) {
+        if let (false, Some(i)) = (seen.insert(key), keys.get(key)) {
+            errs.push(FieldError::invalid(at.index(*i), key, "exists in both matchLabelKeys and labelSelector"));
+        }
+    }
+    let mismatched: HashSet<&str> = strings(term, "mismatchLabelKeys").collect();
+    for (i, key) in strings(term, "matchLabelKeys").enumerate().filter(|(_, key)| mismatched.contains(key)) {
+        let detail = "exists in both matchLabelKeys and mismatchLabelKeys";
+        errs.push(FieldError::invalid(at.child("matchLabelKeys").index(i), key, detail));
     }
 }
 
@@ -128,7 +142,7 @@ pub(crate) fn gates(errs: &mut Errors, spec: &Value, path: &Path) {
         let name = text(gate, "name");
         invalid_all(errs, &at, name, names::qualified_name(name));
         if !seen.insert(name) {
-            errs.push(FieldError::duplicate(at.child("name"), name));
+            errs.push(FieldError::duplicate(&at, name));
         }
     }
 }
@@ -146,8 +160,6 @@ pub(crate) fn spread(errs: &mut Errors, spec: &Value, path: &Path) {
         let (key, mode) = pair(constraint);
         if key.is_empty() {
             errs.push(FieldError::required(at.child("topologyKey"), "can not be empty"));
-        } else {
-            invalid_all(errs, &at.child("topologyKey"), key, names::qualified_name(key));
         }
         crate::validate::check::one_of(
             errs,
@@ -219,6 +231,8 @@ pub(crate) fn dns_config(errs: &mut Errors, spec: &Value, spec_path: &Path) {
         }
     }
     for (i, option) in list(config, "options").iter().enumerate() {
-        required(errs, option, "name", &path.child("options").index(i));
+        if text(option, "name").is_empty() {
+            errs.push(FieldError::required(path.child("options").index(i), "must not be empty"));
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Security contexts, of pods and of containers.
 
-use super::Context;
+use super::{Context, all_containers, windows};
 use crate::validate::check::{Errors, Path, flag, int, list, local_descending_path, one_of_if_set, shown, some, text};
 use crate::validate::error::FieldError;
 use serde_json::{Map, Value, json};
@@ -31,7 +31,8 @@ pub(crate) fn pod(errs: &mut Errors, spec: &Value, spec_path: &Path) {
         let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
         errs.push(FieldError::invalid(path.child("shareProcessNamespace"), true, detail));
     }
-    sysctls(errs, context, &path.child("sysctls"));
+    sysctls(errs, context, spec, &path.child("sysctls"));
+    windows::options(errs, context, &path);
     one_of_if_set(errs, context, "fsGroupChangePolicy", &path, &["Always", "OnRootMismatch"]);
     seccomp(errs, context, &path);
     app_armor(errs, context, &path);
@@ -52,7 +53,7 @@ fn host_network(errs: &mut Errors, spec: &Value, spec_path: &Path) {
     }
 }
 
-fn sysctls(errs: &mut Errors, context: &Value, path: &Path) {
+fn sysctls(errs: &mut Errors, context: &Value, spec: &Value, path: &Path) {
     let mut seen = HashSet::new();
     for (i, sysctl) in list(context, "sysctls").iter().enumerate() {
         let at = path.index(i).child("name");
@@ -64,6 +65,21 @@ fn sysctls(errs: &mut Errors, context: &Value, path: &Path) {
         } else if !seen.insert(name) {
             errs.push(FieldError::duplicate(&at, name));
         }
+        if let Some(shared) = host_namespace(name).filter(|shared| flag(spec, shared)) {
+            errs.push(FieldError::invalid(&at, name, format!("may not be specified when '{shared}' is true")));
+        }
+    }
+}
+
+/// The field of the pod that makes this sysctl one of the host.
+fn host_namespace(name: &str) -> Option<&'static str> {
+    const IPC: [&str; 10] =
+        ["sem", "shm", "shmall", "shmmax", "shmmni", "shm_rmid_forced", "msg", "msgmax", "msgmnb", "msgmni"];
+    match name.split(['.', '/']).collect::<Vec<_>>()[..] {
+        ["net", _, ..] => Some("hostNetwork"),
+        ["fs", "mqueue", _, ..] => Some("hostIPC"),
+        ["kernel", name] if IPC.contains(&name) => Some("hostIPC"),
+        _ => None,
     }
 }
 
@@ -154,6 +170,7 @@ pub(crate) fn container(errs: &mut Errors, context: &Value, pod: &Context, path:
         errs.push(FieldError::invalid(path.child("procMount"), "Unmasked", detail));
     }
     seccomp(errs, context, path);
+    windows::options(errs, context, path);
     if some(context, "allowPrivilegeEscalation").and_then(Value::as_bool) == Some(false) {
         if flag(context, "privileged") {
             let detail = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";
@@ -202,6 +219,9 @@ pub(crate) fn host_users(errs: &mut Errors, spec: &Value, path: &Path) {
             errs.push(FieldError::forbidden(path.child(key), "when `hostUsers` is false"));
         }
     }
+    for (_, at) in all_containers(spec, path).filter(|(container, _)| !list(container, "volumeDevices").is_empty()) {
+        errs.push(FieldError::forbidden(at.child("volumeDevices"), "when `hostUsers` is false"));
+    }
 }
 
 const LINUX_ONLY_CONTAINER: [&str; 10] = [
@@ -219,13 +239,7 @@ const LINUX_ONLY_CONTAINER: [&str; 10] = [
 
 /// What only the other operating system has.
 pub(crate) fn os(errs: &mut Errors, spec: &Value, name: &str, path: &Path) {
-    let lists = ["containers", "initContainers", "ephemeralContainers"];
-    let contexts = lists.iter().flat_map(|l| {
-        list(spec, l)
-            .iter()
-            .enumerate()
-            .map(move |(i, c)| (path.child(l).index(i).child("securityContext"), c.get("securityContext")))
-    });
+    let contexts = all_containers(spec, path).map(|(c, at)| (at.child("securityContext"), c.get("securityContext")));
     let pod_path = path.child("securityContext");
     let pod = some(spec, "securityContext");
     if name == "linux" {
@@ -238,9 +252,6 @@ pub(crate) fn os(errs: &mut Errors, spec: &Value, name: &str, path: &Path) {
                 ));
             }
         }
-        return;
-    }
-    if name != "windows" {
         return;
     }
     let detail = "cannot be set for a windows pod";
@@ -261,6 +272,9 @@ pub(crate) fn os(errs: &mut Errors, spec: &Value, name: &str, path: &Path) {
         if flag(spec, key) {
             errs.push(FieldError::forbidden(path.child(key), detail));
         }
+    }
+    for key in ["hostUsers", "resources"].into_iter().filter(|key| some(spec, key).is_some()) {
+        errs.push(FieldError::forbidden(path.child(key), detail));
     }
     for key in POD {
         if pod.is_some_and(|p| some(p, key).is_some()) {

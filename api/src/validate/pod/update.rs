@@ -1,8 +1,8 @@
 //! What may change in a pod: images, deadlines, added tolerations, and a little more while it is gated.
 
-use super::whole;
-use crate::meta::{self, names};
-use crate::validate::check::{Errors, Path, int, invalid_all, list, required, text, texts};
+use super::{annotations, whole};
+use crate::meta;
+use crate::validate::check::{Errors, Path, int, list, required, some, text, texts};
 use crate::validate::error::FieldError;
 use crate::validate::metadata;
 use serde_json::{Map, Value};
@@ -10,20 +10,10 @@ use std::collections::HashSet;
 
 const ONLY: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
-/// A node removes a mirror that stands for no file of its own, so no other pod becomes one.
-fn mirror(errs: &mut Errors, new: &Value, old: &Value) {
-    let key = "kubernetes.io/config.mirror";
-    let detail = match (meta::annotation(old, key), meta::annotation(new, key)) {
-        (before, now) if before == now => return,
-        (None, _) => "may not add mirror pod annotation",
-        _ => "may not remove or update mirror pod annotation",
-    };
-    errs.push(FieldError::forbidden(format!("metadata.annotations[{key}]"), detail));
-}
-
 pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     metadata::update(errs, new, old);
-    mirror(errs, new, old);
+    metadata::revalidate(errs, new, metadata::subdomain);
+    annotations::update(errs, new, old);
     whole(errs, new);
     let null = Value::Null;
     let (new_spec, old_spec) = (new.get("spec").unwrap_or(&null), old.get("spec").unwrap_or(&null));
@@ -40,14 +30,14 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
             required(errs, container, "image", &path.child(name).index(i));
         }
     }
-    deadline(errs, new_spec, old_spec, &path);
-    let gated = !list(old_spec, "schedulingGates").is_empty();
-    gates(errs, new_spec, old_spec, &path);
     let before = errs.len();
-    additions_only(errs, new_spec, old_spec, &path);
-    if errs.len() > before {
+    deadline(errs, new_spec, old_spec, &path);
+    if errs.len() > before && some(new_spec, "activeDeadlineSeconds").is_some() {
         return;
     }
+    let gated = !list(old_spec, "schedulingGates").is_empty();
+    gates(errs, new_spec, old_spec, &path);
+    additions_only(errs, new_spec, old_spec, &path);
     let mut munged = new_spec.as_object().cloned().unwrap_or_default();
     for name in ["containers", "initContainers"] {
         keep_images(&mut munged, name, old_spec);
@@ -59,7 +49,11 @@ pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
     }
     if gated {
         selector_while_gated(errs, new_spec, old_spec, &path);
-        keep.extend(["nodeSelector", "affinity"]);
+        keep.push("nodeSelector");
+        let is_same = |key: &str| meta::at(new_spec, &["affinity", key]) == meta::at(old_spec, &["affinity", key]);
+        if is_same("podAffinity") && is_same("podAntiAffinity") {
+            keep.push("affinity");
+        }
     }
     for key in keep {
         match old_spec.get(key) {
@@ -155,66 +149,6 @@ fn selector_while_gated(errs: &mut Errors, new: &Value, old: &Value, path: &Path
                 let detail = "only additions are allowed (no mutations or deletions)";
                 errs.push(FieldError::invalid(at.index(i), now.clone(), detail));
                 break;
-            }
-        }
-    }
-}
-
-pub(crate) fn status_update(errs: &mut Errors, new: &Value, old: &Value) {
-    mirror(errs, new, old);
-    metadata::update(errs, new, old);
-    let null = Value::Null;
-    let status = new.get("status").unwrap_or(&null);
-    let path = Path::new("status");
-    let had = meta::str_at(old, &["spec", "nodeName"]);
-    if had != meta::str_at(new, &["spec", "nodeName"]) {
-        errs.push(FieldError::forbidden(path.child("nodeName"), "may not be changed directly"));
-    }
-    let nominated = text(status, "nominatedNodeName");
-    if !nominated.is_empty() {
-        invalid_all(errs, &path.child("nominatedNodeName"), nominated, names::dns1123_subdomain(nominated));
-    }
-    let mut seen = HashSet::new();
-    for (i, ip) in list(status, "podIPs").iter().enumerate() {
-        let ip = text(ip, "ip");
-        invalid_all(errs, &path.child("podIPs").index(i), ip, names::ip(ip));
-        if !seen.insert(ip) {
-            errs.push(FieldError::duplicate(path.child("podIPs").index(i), serde_json::json!({"IP": ip})));
-        }
-    }
-    transitions(errs, new, old, &path);
-    for (i, condition) in list(status, "conditions").iter().enumerate() {
-        let at = path.child("conditions").index(i);
-        let generation = int(condition, "observedGeneration").unwrap_or(0);
-        if generation < 0 {
-            errs.push(FieldError::invalid(
-                at.child("observedGeneration"),
-                generation,
-                crate::validate::check::NEGATIVE,
-            ));
-        }
-    }
-}
-
-/// A container that must not run again does not come back from the dead.
-fn transitions(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
-    let policy = meta::str_at(old, &["spec", "restartPolicy"]);
-    for (specs, statuses) in [("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")] {
-        for (i, was) in meta::list_at(old, &["status", statuses]).iter().enumerate() {
-            let name = text(was, "name");
-            let Some(ended) = was.pointer("/state/terminated").filter(|t| !t.is_null()) else { continue };
-            let own = meta::list_at(old, &["spec", specs]).iter().find(|c| text(c, "name") == name);
-            let own_policy = own.map(|c| text(c, "restartPolicy")).filter(|p| !p.is_empty());
-            let policy = own_policy.unwrap_or(policy);
-            let code = int(ended, "exitCode").unwrap_or(0);
-            let may_restart = policy == "Always" || (code != 0 && policy == "OnFailure");
-            if may_restart || super::restart::by_rule(old, name, code) {
-                continue;
-            }
-            let now = meta::list_at(new, &["status", statuses]).iter().find(|s| text(s, "name") == name);
-            if now.is_some_and(|n| n.pointer("/state/terminated").is_none_or(Value::is_null)) {
-                let at = path.child(statuses).index(i).child("state");
-                errs.push(FieldError::forbidden(at, "may not be transitioned to non-terminated state"));
             }
         }
     }

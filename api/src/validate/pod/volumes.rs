@@ -4,7 +4,8 @@ use super::{Context, env};
 use crate::meta::{self, names};
 use crate::quantity::Quantity;
 use crate::validate::check::{
-    Errors, Path, int, invalid_all, list, local_non_reserved_path, one_of_if_set, required, some, text,
+    Errors, Path, field, formatted_or_empty, int, invalid_all, list, local_non_reserved_path, one_of_if_set, required,
+    some, text,
 };
 use crate::validate::error::FieldError;
 use crate::validate::{sources, storage};
@@ -49,6 +50,9 @@ const SOURCES: [&str; 30] = [
 /// Checks all volumes; returns the names of the valid ones and whether each can be a block device.
 pub(crate) fn volumes(errs: &mut Errors, context: &Context, path: &Path) -> HashMap<String, bool> {
     let mut valid = HashMap::new();
+    let ephemeral = list(context.spec, "volumes").iter().filter(|volume| some(volume, "ephemeral").is_some());
+    let generated: HashSet<String> =
+        ephemeral.map(|volume| format!("{}-{}", context.name, text(volume, "name"))).collect();
     for (i, volume) in list(context.spec, "volumes").iter().enumerate() {
         let at = path.index(i);
         let mut own = Errors::new();
@@ -63,6 +67,7 @@ pub(crate) fn volumes(errs: &mut Errors, context: &Context, path: &Path) -> Hash
             own.push(FieldError::duplicate(at.child("name"), name));
         }
         if own.is_empty() {
+            generated_claim(errs, volume, context, &generated, &at);
             let block = some(volume, "persistentVolumeClaim").is_some() || some(volume, "ephemeral").is_some();
             valid.insert(name.to_string(), block);
         }
@@ -78,7 +83,7 @@ fn source(errs: &mut Errors, volume: &Value, context: &Context, path: &Path) {
         let at = path.child(kind);
         found += 1;
         if found > 1 {
-            errs.push(FieldError::forbidden(at, "may not specify more than 1 volume type"));
+            errs.push(sources::one_too_many(kind, path));
             continue;
         }
         match kind {
@@ -101,14 +106,20 @@ fn source(errs: &mut Errors, volume: &Value, context: &Context, path: &Path) {
             "persistentVolumeClaim" => {
                 required(errs, source, "claimName", &at);
             }
-            "ephemeral" => ephemeral(errs, source, volume, context, &at),
+            "ephemeral" => ephemeral(errs, source, &at),
             "image" => {
-                required(errs, source, "reference", &at);
+                // A workload's template may leave the image to an admission plugin.
+                if !context.name.is_empty() {
+                    required(errs, source, "reference", &at);
+                }
                 one_of_if_set(errs, source, "pullPolicy", &at, &["Always", "IfNotPresent", "Never"]);
             }
             "csi" => csi(errs, source, &at),
-            _ => sources::plain_source(errs, kind, source, &at),
+            _ => sources::plain_source(errs, kind, source, path, false),
         }
+    }
+    if some(volume, "iscsi").is_some_and(|iscsi| sources::is_iscsi_name_too_long(text(volume, "name"), iscsi)) {
+        errs.push(FieldError::invalid(path.child("name"), text(volume, "name"), sources::ISCSI_NAME_TOO_LONG));
     }
     if found == 0 {
         errs.push(FieldError::required(path, "must specify a volume type"));
@@ -171,9 +182,8 @@ fn projected(errs: &mut Errors, source: &Value, path: &Path) {
             let Some(inner) = some(part, kind) else { continue };
             let inner_at = at.child(kind);
             found += 1;
-            if found > 1 {
-                errs.push(FieldError::forbidden(inner_at, "may not specify more than 1 volume type"));
-                continue;
+            if found == 2 {
+                errs.push(FieldError::forbidden(&at, "may not specify more than 1 volume type per source"));
             }
             let mut claim = |errs: &mut Errors, target: &str, who: &str| {
                 if target.is_empty() {
@@ -230,24 +240,35 @@ fn csi(errs: &mut Errors, source: &Value, at: &Path) {
     }
     if let Some(secret) = some(source, "nodePublishSecretRef") {
         required(errs, secret, "name", &at.child("nodePublishSecretRef"));
+        formatted_or_empty(errs, secret, "name", at, names::dns1123_subdomain);
     }
 }
 
-fn ephemeral(errs: &mut Errors, source: &Value, volume: &Value, context: &Context, at: &Path) {
+fn ephemeral(errs: &mut Errors, source: &Value, at: &Path) {
     let at = at.child("volumeClaimTemplate");
     let Some(template) = some(source, "volumeClaimTemplate") else {
         errs.push(FieldError::required(at, ""));
         return;
     };
-    let meta_path = at.child("metadata");
-    crate::validate::metadata::labels(errs, meta::labels(template), &meta_path.child("labels"));
-    crate::validate::metadata::annotations(errs, meta::annotations(template), &meta_path.child("annotations"));
-    storage::claim_spec(errs, template.get("spec").unwrap_or(&Value::Null), &at.child("spec"));
-    if !context.name.is_empty() {
+    crate::validate::metadata::of_template(errs, template, &at);
+    storage::claim_spec(errs, field(template, "spec"), &at.child("spec"));
+}
+
+/// The PVC of an ephemeral volume is named after pod and volume. That must be a valid name, and no other volume may use it.
+fn generated_claim(errs: &mut Errors, volume: &Value, context: &Context, generated: &HashSet<String>, at: &Path) {
+    if context.name.is_empty() {
+        return;
+    }
+    if some(volume, "ephemeral").is_some() {
         let name = text(volume, "name");
         let claim = format!("{}-{name}", context.name);
         for problem in names::dns1123_subdomain(&claim) {
             errs.push(FieldError::invalid(at.child("name"), name, format!("PVC name \"{claim}\": {problem}")));
         }
+    }
+    let claim = meta::str_at(volume, &["persistentVolumeClaim", "claimName"]);
+    if generated.contains(claim) {
+        let detail = "must not reference a PVC that gets created for an ephemeral volume";
+        errs.push(FieldError::invalid(at.child("persistentVolumeClaim.claimName"), claim, detail));
     }
 }

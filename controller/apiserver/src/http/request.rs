@@ -38,6 +38,25 @@ impl Query {
         self.get(key).is_some()
     }
 
+    /// Rejects a `timeout` that is not a Go duration, such as `1m30s`.
+    pub fn check_timeout(&self) -> Result<(), Status> {
+        let given = self.text("timeout");
+        let unsigned = given.strip_prefix(['+', '-']).unwrap_or(given);
+        let is_digit = |c: char| c.is_ascii_digit() || c == '.';
+        let mut units = unsigned.split(is_digit).filter(|unit| !unit.is_empty());
+        let mut numbers = unsigned.split(|c| !is_digit(c)).filter(|number| !number.is_empty());
+        let is_duration = unsigned.starts_with(is_digit)
+            && !unsigned.ends_with(is_digit)
+            && units.all(|unit| matches!(unit, "ns" | "us" | "\u{b5}s" | "\u{3bc}s" | "ms" | "s" | "m" | "h"))
+            && numbers.all(|number| number.parse::<f64>().is_ok());
+        if is_duration || given.is_empty() || unsigned == "0" {
+            return Ok(());
+        }
+        Err(Status::bad_request(format!(
+            "invalid timeout specified in the request URL: {given:?} is not a duration such as 1m30s"
+        )))
+    }
+
     pub fn set(&mut self, key: &str, value: &str) {
         self.0.retain(|(k, _)| k != key);
         self.0.push((key.into(), value.into()));

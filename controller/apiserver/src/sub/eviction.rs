@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use skiff_api::meta;
 use skiff_api::selector::LabelSelector;
 use skiff_api::status::Status;
+use skiff_api::validate::FieldError;
 
 const ATTEMPTS_MAX: usize = 8;
 
@@ -30,15 +31,13 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
     }
     Admission { state, call, operation: Operation::Create, old: None }.review(&mut eviction).await?;
     let body = eviction.get("deleteOptions").cloned().unwrap_or_else(|| json!({}));
-    let text = |path: &[&str]| meta::at(&body, path).and_then(Value::as_str).map(String::from);
-    let wanted = DeleteOptions {
-        grace_seconds: meta::i64_at(&body, &["gracePeriodSeconds"]),
-        uid: text(&["preconditions", "uid"]),
-        resource_version: text(&["preconditions", "resourceVersion"]),
-        propagation: text(&["propagationPolicy"]),
-        orphan_dependents: None,
-        dry_run: call.dry_run() || !meta::list_at(&body, &["dryRun"]).is_empty(),
-    };
+    let unsafe_option = "ignoreStoreReadErrorWithClusterBreakingPotential";
+    if meta::bool_at(&body, &[unsafe_option]) {
+        let error =
+            FieldError::invalid(format!("deleteOptions.{unsafe_option}"), true, "can not be set for pod eviction");
+        return Err(Status::invalid("policy", "Eviction", &name, &[error]));
+    }
+    let wanted = DeleteOptions::of_body(call, &body)?;
     let pod = state.must_read(&call.kind, call.namespace(), &name, Fresh::Linearizable).await?.decode();
     admission::node::eviction(&call.user, &pod)?;
     let phase = meta::str_at(&pod, &["status", "phase"]);

@@ -3,19 +3,29 @@
 use crate::answer::Answer;
 use crate::call::Call;
 use crate::decode;
+use crate::metadata;
 use crate::state::State;
 use crate::verbs::options;
-use crate::verbs::update::{Changed, change, check_name};
+use crate::verbs::update::{Changed, change, check_name, check_preconditions};
 use serde_json::Value;
 use skiff_api::status::Status;
+use skiff_api::{defaults, meta, validate};
 
 pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
     options::check(call, "UpdateOptions")?;
-    let sent = decode::object(call)?;
+    let mut sent = decode::object(call)?;
     check_name(call, &sent)?;
+    defaults::apply_defaults(&call.kind, &mut sent);
     let finalizers = sent.get("spec").and_then(|s| s.get("finalizers")).cloned();
     let version = sent.get("metadata").and_then(|m| m.get("resourceVersion")).cloned();
-    change(state, call, |_, old| {
+    change(state, call, |call, old| {
+        let mut checked = sent.clone();
+        metadata::keep_system_fields(&mut checked, old);
+        check_preconditions(call, &checked, old, meta::resource_version(old).parse().unwrap_or_default())?;
+        let errors = validate::finalize(&call.kind, &checked, old);
+        if !errors.is_empty() {
+            return Err(Status::invalid("", &call.kind.kind, call.name(), &errors));
+        }
         let mut object = old.clone();
         match finalizers.as_ref().and_then(Value::as_array).filter(|l| !l.is_empty()) {
             Some(list) => object["spec"]["finalizers"] = Value::Array(list.clone()),

@@ -10,13 +10,13 @@ use crate::call::Call;
 use crate::decode;
 use crate::metadata;
 use crate::state::State;
-use crate::verbs::options;
+use crate::verbs::{create, options};
 use serde_json::{Map, Value, json};
 use skiff_api::apply::Operation;
 use skiff_api::meta;
 use skiff_api::selector::FieldSelector;
 use skiff_api::status::Status;
-use skiff_api::validate::FieldError;
+use skiff_api::{defaults, validate};
 
 /// What an answer to "what may I do" may fill; it says when that was not enough.
 const RULES_BYTES_MAX: usize = 1 << 20;
@@ -24,6 +24,11 @@ const RULES_BYTES_MAX: usize = 1 << 20;
 pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
     options::check(call, "CreateOptions")?;
     let mut review = decode::object(call)?;
+    create::check_namespace(call, &mut review)?;
+    defaults::apply_defaults(&call.kind, &mut review);
+    for key in ["uid", "creationTimestamp", "selfLink", "deletionTimestamp", "deletionGracePeriodSeconds"] {
+        meta::unset(&mut review, key);
+    }
     // What one may do is asked, not written.
     if call.kind.kind != "SelfSubjectRulesReview" {
         let (kind, manager) = (call.kind.clone(), call.manager());
@@ -44,14 +49,13 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
             status
         }
         "SelfSubjectAccessReview" => {
-            let wanted = wanted(&review, None)?;
-            access(state, &call.user, &wanted).await?
+            check(&review, true, None)?;
+            access(state, &call.user, &wanted(&review)).await?
         }
         _ => {
             let local = (call.kind.kind == "LocalSubjectAccessReview").then(|| call.namespace().to_string());
-            let wanted = wanted(&review, local.as_deref())?;
-            let user = subject(&review)?;
-            access(state, &user, &wanted).await?
+            check(&review, false, local.as_deref())?;
+            access(state, &subject(&review), &wanted(&review)).await?
         }
     };
     let mut ordered = Map::new();
@@ -64,59 +68,35 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
     Ok(Answer::Value { code: 201, value: Value::Object(ordered) })
 }
 
-fn refuse(error: FieldError) -> Status {
-    let mut status = Status::invalid("authorization.k8s.io", "", "", &[error]);
+fn check(review: &Value, is_self: bool, namespace: Option<&str>) -> Result<(), Status> {
+    let errors = validate::reviews::access(review, is_self, namespace);
+    if errors.is_empty() {
+        return Ok(());
+    }
+    let mut status = Status::invalid("authorization.k8s.io", "", "", &errors);
     if let Some(details) = &mut status.details {
         details.kind = String::new();
     }
-    status
+    Err(status)
 }
 
-/// What is asked about: a resource or a path, exactly one of them.
-fn wanted(review: &Value, local: Option<&str>) -> Result<Attributes, Status> {
-    let present = |key: &str| review.get("spec").and_then(|s| s.get(key)).filter(|v| !v.is_null());
-    match (present("resourceAttributes"), present("nonResourceAttributes")) {
-        (None, None) => Err(refuse(FieldError::invalid(
-            "spec.resourceAttributes",
-            Value::Null,
-            "exactly one of nonResourceAttributes or resourceAttributes must be specified",
-        ))),
-        (Some(_), Some(other)) => {
-            let shown = json!({"Path": meta::str_at(other, &["path"]), "Verb": meta::str_at(other, &["verb"])});
-            Err(refuse(FieldError::invalid(
-                "spec.nonResourceAttributes",
-                shown,
-                "cannot be specified in combination with resourceAttributes",
-            )))
-        }
-        (Some(resource), None) => {
-            let text = |key: &str| meta::str_at(resource, &[key]).to_string();
-            if let Some(namespace) = local
-                && text("namespace") != namespace
-            {
-                let at = "spec.resourceAttributes.namespace";
-                return Err(refuse(FieldError::invalid(at, text("namespace"), "must match metadata.namespace")));
-            }
-            Ok(Attributes {
-                verb: text("verb"),
-                group: text("group"),
-                version: text("version"),
-                resource: text("resource"),
-                subresource: text("subresource"),
-                namespace: text("namespace"),
-                name: text("name"),
-                path: None,
-                fields: asked_fields(resource),
-            })
-        }
-        (None, Some(path)) => {
-            if local.is_some() {
-                let detail = "disallowed on this kind of request";
-                return Err(refuse(FieldError::invalid("spec.nonResourceAttributes", path.clone(), detail)));
-            }
-            let text = |key: &str| meta::str_at(path, &[key]).to_string();
-            Ok(Attributes { verb: text("verb"), path: Some(text("path")), ..Default::default() })
-        }
+/// What a valid review asks about: a resource or a path.
+fn wanted(review: &Value) -> Attributes {
+    let Some(resource) = meta::at(review, &["spec", "resourceAttributes"]).filter(|v| !v.is_null()) else {
+        let text = |key: &str| meta::str_at(review, &["spec", "nonResourceAttributes", key]).to_string();
+        return Attributes { verb: text("verb"), path: Some(text("path")), ..Default::default() };
+    };
+    let text = |key: &str| meta::str_at(resource, &[key]).to_string();
+    Attributes {
+        verb: text("verb"),
+        group: text("group"),
+        version: text("version"),
+        resource: text("resource"),
+        subresource: text("subresource"),
+        namespace: text("namespace"),
+        name: text("name"),
+        path: None,
+        fields: asked_fields(resource),
     }
 }
 
@@ -131,19 +111,16 @@ fn asked_fields(resource: &Value) -> FieldSelector {
     })
 }
 
-fn subject(review: &Value) -> Result<UserInfo, Status> {
+fn subject(review: &Value) -> UserInfo {
     let spec = review.get("spec").cloned().unwrap_or_default();
     let groups: Vec<String> =
         meta::list_at(&spec, &["groups"]).iter().filter_map(Value::as_str).map(String::from).collect();
     let name = meta::str_at(&spec, &["user"]).to_string();
-    if name.is_empty() && groups.is_empty() {
-        return Err(refuse(FieldError::invalid("spec.user", "", "at least one of user or group must be specified")));
-    }
     let texts =
         |all: &Value| all.as_array().into_iter().flatten().filter_map(Value::as_str).map(String::from).collect();
     let extra = meta::map_at(&spec, &["extra"]).into_iter().flatten();
     let extra = extra.map(|(key, all)| (key.clone(), texts(all))).collect();
-    Ok(UserInfo { name, uid: meta::str_at(&spec, &["uid"]).into(), groups, extra })
+    UserInfo { name, uid: meta::str_at(&spec, &["uid"]).into(), groups, extra }
 }
 
 async fn access(state: &State, user: &UserInfo, wanted: &Attributes) -> Result<Value, Status> {

@@ -10,12 +10,12 @@ use crate::sub::scale_form::{Places, at, scale_of, set};
 use crate::sub::scale_managers;
 use crate::verbs::patch::{self, Document};
 use crate::verbs::update::{Changed, change};
-use crate::verbs::{options, update};
+use crate::verbs::{create, options, update};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
-use skiff_api::{Kind, apply, meta};
+use skiff_api::{Kind, apply, meta, validate};
 
 pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
     let places = Places::of(&call.kind);
@@ -37,7 +37,8 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
     let sent = match patch {
         Some(_) => None,
         None => {
-            let sent = decode::object_of(call, &scale_kind)?;
+            let mut sent = decode::object_of(call, &scale_kind)?;
+            create::check_namespace(call, &mut sent)?;
             update::check_name(call, &sent)?;
             Some(sent)
         }
@@ -50,7 +51,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
             return applied_to(call, &scale_kind, &places, old, applied, state.now());
         }
         let scale = match (&patch, &sent) {
-            (Some(document), _) => patched(&scale_kind, document, &scale_of(&places, old))?,
+            (Some(document), _) => patch::take_patched(call, &scale_kind, &scale_of(&places, old), document)?,
             (None, Some(sent)) => sent.clone(),
             (None, None) => scale_of(&places, old),
         };
@@ -60,6 +61,9 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
         match meta::resource_version(&scale) {
             "" => meta::unset(&mut object, "resourceVersion"),
             version => meta::set(&mut object, "resourceVersion", version),
+        }
+        if !meta::uid(&scale).is_empty() {
+            meta::set(&mut object, "uid", meta::uid(&scale));
         }
         set(&mut object, &places.replicas, json!(replicas));
         Ok(Changed { object, tracked: false })
@@ -79,12 +83,11 @@ fn asked_replicas(scale: &Value) -> i64 {
 }
 
 fn replicas_of(call: &Call, scale: &Value) -> Result<i64, Status> {
-    let replicas = asked_replicas(scale);
+    let (replicas, mut errors) = (asked_replicas(scale), validate::scale_metadata(scale));
     if replicas < 0 {
-        let error = FieldError::invalid("spec.replicas", replicas, "must be greater than or equal to 0");
-        return Err(Status::invalid("autoscaling", "Scale", call.name(), &[error]));
+        errors.push(FieldError::invalid("spec.replicas", replicas, "must be greater than or equal to 0"));
     }
-    Ok(replicas)
+    if errors.is_empty() { Ok(replicas) } else { Err(Status::invalid("autoscaling", "Scale", call.name(), &errors)) }
 }
 
 /// What an applied Scale makes of the object: the replicas, and who owns them.
@@ -110,12 +113,4 @@ fn applied_to(
     meta::set(&mut object, "managedFields", scale_managers::of_object(&call.kind, &places.replicas, old, &scale));
     meta::unset(&mut object, "resourceVersion");
     Ok(Changed { object, tracked: true })
-}
-
-fn patched(kind: &Kind, document: &Document, scale: &Value) -> Result<Value, Status> {
-    match document {
-        // A Scale has no lists: the strategic patch is the merge patch.
-        Document::Strategic(value) => skiff_api::patch::merge_patch(scale, value),
-        other => other.patched(kind, scale),
-    }
 }

@@ -5,8 +5,11 @@ use crate::decode;
 use crate::verbs::options::{dry_run_errors, refuse};
 use serde_json::{Value, json};
 use skiff_api::meta;
+use skiff_api::schema::Schema;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
+
+const OPTIONS_TYPE: &str = "meta.v1.DeleteOptions";
 
 /// The finalizers that say what becomes of dependents.
 pub const ORPHAN: &str = "orphan";
@@ -47,14 +50,23 @@ impl DeleteOptions {
                  \"pkg/apis/meta/internalversion/scheme/register.go:27\""
             )));
         }
-        let text = |path: &[&str]| meta::at(&body, path).and_then(Value::as_str).map(String::from);
-        let dry_run: Vec<&str> = meta::list_at(&body, &["dryRun"]).iter().filter_map(Value::as_str).collect();
+        // A precondition of the wrong type must not be taken for none.
+        if let Some(why) = Schema::by_name(OPTIONS_TYPE).and_then(|schema| schema.type_error(&body)) {
+            return Err(Status::bad_request(why));
+        }
+        Self::of_body(call, &body)
+    }
+
+    /// From a `DeleteOptions` object whose fields have the right types.
+    pub fn of_body(call: &Call, body: &Value) -> Result<Self, Status> {
+        let text = |path: &[&str]| meta::at(body, path).and_then(Value::as_str).map(String::from);
+        let dry_run: Vec<&str> = meta::list_at(body, &["dryRun"]).iter().filter_map(Value::as_str).collect();
         let options = DeleteOptions {
-            grace_seconds: meta::i64_at(&body, &["gracePeriodSeconds"]),
+            grace_seconds: meta::i64_at(body, &["gracePeriodSeconds"]),
             uid: text(&["preconditions", "uid"]),
             resource_version: text(&["preconditions", "resourceVersion"]),
             propagation: text(&["propagationPolicy"]),
-            orphan_dependents: meta::at(&body, &["orphanDependents"]).and_then(Value::as_bool),
+            orphan_dependents: meta::at(body, &["orphanDependents"]).and_then(Value::as_bool),
             dry_run: !dry_run.is_empty() || call.dry_run(),
         };
         options.check(&dry_run)?;

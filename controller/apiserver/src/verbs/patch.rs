@@ -116,7 +116,7 @@ pub async fn patch(state: &State, call: &mut Call) -> Result<Answer, Status> {
 }
 
 /// Checks and completes what a patch made, as if it had been sent whole.
-fn take_patched(call: &mut Call, kind: &Kind, old: &Value, document: &Document) -> Result<Value, Status> {
+pub fn take_patched(call: &mut Call, kind: &Kind, old: &Value, document: &Document) -> Result<Value, Status> {
     let mut patched = document.patched(kind, old)?;
     let refuse = |why: String| {
         let text = match document {
@@ -127,7 +127,15 @@ fn take_patched(call: &mut Call, kind: &Kind, old: &Value, document: &Document) 
         let error = FieldError::invalid("patch", text, why);
         Status::invalid("", "", "", &[error])
     };
-    if patched.get("kind").is_some() && meta::kind(&patched) != kind.kind {
+    if patched.get("apiVersion").is_none_or(|version| version == "") {
+        return Err(Status::bad_request("the patch removes apiVersion"));
+    }
+    if !kind.is_of_kubernetes() && !meta::kind(&patched).is_empty() && meta::kind(&patched) != kind.kind {
+        let error = FieldError::invalid("kind", meta::kind(&patched), format!("must be {}", kind.kind));
+        return Err(Status::invalid(&kind.group, meta::kind(&patched), call.name(), &[error]));
+    }
+    let is_other = |key: &str, expected: &str| patched.get(key).is_some_and(|found| found != "" && found != expected);
+    if is_other("kind", &kind.kind) || is_other("apiVersion", &kind.api_version()) {
         let why = format!(
             "no kind {:?} is registered for version {:?} in scheme \"pkg/api/legacyscheme/scheme.go:30\"",
             meta::kind(&patched),

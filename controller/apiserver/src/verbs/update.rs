@@ -50,11 +50,15 @@ pub async fn update(state: &State, call: &mut Call) -> Result<Answer, Status> {
             return create::insert(state, call, sent, true).await;
         }
     }
-    if call.kind.rules.must_name_version() && matches!(meta::resource_version(&sent), "" | "0") {
-        let error = FieldError::invalid("metadata.resourceVersion", 0, "must be specified for an update");
-        return Err(Status::invalid(&call.kind.group, &call.kind.plural, call.name(), &[error]));
-    }
-    change(state, call, |_, _| Ok(Changed { object: sent.clone(), tracked: false })).await
+    // Inside the change, so that a missing object is reported as missing.
+    change(state, call, |call, _| {
+        if call.kind.rules.must_name_version() && matches!(meta::resource_version(&sent), "" | "0") {
+            let error = FieldError::invalid("metadata.resourceVersion", 0, "must be specified for an update");
+            return Err(Status::invalid(&call.kind.group, &call.kind.plural, call.name(), &[error]));
+        }
+        Ok(Changed { object: sent.clone(), tracked: false })
+    })
+    .await
 }
 
 /// The name of the body must be that of the path.
@@ -113,7 +117,7 @@ fn is_same(a: &[u8], b: &[u8]) -> bool {
 }
 
 /// What a client says of the object that it means must be true of the one that is there.
-fn check_preconditions(call: &Call, new: &Value, old: &Value, current: Revision) -> Result<(), Status> {
+pub fn check_preconditions(call: &Call, new: &Value, old: &Value, current: Revision) -> Result<(), Status> {
     let (name, uid, version) = (meta::name(old), meta::uid(new), meta::resource_version(new));
     // Who replaces an object by its uid means that one; a patch that changes the uid is merely wrong.
     if call.info.verb == "update" && !uid.is_empty() && uid != meta::uid(old) {
@@ -124,8 +128,10 @@ fn check_preconditions(call: &Call, new: &Value, old: &Value, current: Revision)
         return Ok(());
     }
     if version.parse::<u64>().is_err() {
-        let error = FieldError::invalid("metadata.resourceVersion", version, "must be an unsigned integer");
-        return Err(Status::invalid(&call.kind.group, &call.kind.kind, name, &[error]));
+        // A 500, as upstream.
+        return Err(Status::generic(format!(
+            "metadata.resourceVersion {version:?} is not an unsigned integer: send the one that the server returned"
+        )));
     }
     Err(call.conflict(name, Status::MODIFIED))
 }
@@ -144,11 +150,11 @@ fn prepare(kind: &Kind, subresource: &str, new: &mut Value, old: &Value) -> Vec<
         }
         "resize" => {
             strategy::prepare_for_resize(kind, new, old);
-            validate::resize(new, old)
+            validate::resize(kind, new, old)
         }
         "ephemeralcontainers" => {
             strategy::prepare_for_ephemeral_containers(kind, new, old);
-            validate::ephemeral_containers(new, old)
+            validate::ephemeral_containers(kind, new, old)
         }
         _ => {
             strategy::prepare_for_update(kind, new, old);

@@ -1,0 +1,190 @@
+//! ResourceSlices, in which drivers publish their devices. Source: Kubernetes API reference, `ResourceSlice`.
+
+use super::check::{
+    Errors, Path, entries, field, flag, formatted, formatted_if_set, formatted_or_empty, immutable, indexed, int,
+    invalid_all, list, max_bytes, non_negative, required_formatted, required_one_of, some,
+};
+use super::devices::{ITEMS_MAX, TAINT_EFFECTS, attribute_name, bounded, driver, named, pool_name};
+use super::error::FieldError;
+use super::selectors::node_selector;
+use crate::meta::names;
+use serde_json::Value;
+use std::collections::HashSet;
+
+const DEVICES_MAX: usize = 128;
+const TAINTS_MAX: usize = 16;
+const BINDING_CONDITIONS_MAX: usize = 4;
+const VALUE_BYTES_MAX: usize = 64;
+const NODE_FIELDS: [&str; 4] = ["nodeName", "nodeSelector", "allNodes", "perDeviceNodeSelection"];
+
+pub(crate) fn slice(errs: &mut Errors, object: &Value) {
+    let (spec, at) = (field(object, "spec"), Path::new("spec"));
+    driver(errs, spec, &at);
+    let (pool, of_pool) = (field(spec, "pool"), at.child("pool"));
+    required_formatted(errs, pool, "name", &of_pool, pool_name);
+    non_negative(errs, pool, "generation", &of_pool);
+    let slices = int(pool, "resourceSliceCount").unwrap_or(0);
+    if slices <= 0 {
+        errs.push(FieldError::invalid(of_pool.child("resourceSliceCount"), slices, "must be greater than zero"));
+    }
+    nodes(errs, spec, &NODE_FIELDS, &at);
+    if some(spec, "nodeSelector").is_some_and(|selector| list(selector, "nodeSelectorTerms").len() > 1) {
+        errs.push(FieldError::invalid_unshown(
+            at.child("nodeSelector.nodeSelectorTerms"),
+            "must have exactly one node selector term",
+        ));
+    }
+    for (one, at) in named(errs, spec, "devices", DEVICES_MAX, &at) {
+        if flag(spec, "perDeviceNodeSelection") {
+            nodes(errs, one, &NODE_FIELDS[..3], &at);
+        } else if NODE_FIELDS.iter().any(|key| some(one, key).is_some()) {
+            let detail =
+                "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is true";
+            errs.push(FieldError::invalid(&at, Value::Null, detail));
+        }
+        device(errs, one, &at);
+    }
+    for (set, at) in named(errs, spec, "sharedCounters", ITEMS_MAX, &at) {
+        counters(errs, set, &at);
+    }
+}
+
+/// Exactly one of `keys` says from which nodes the devices can be used.
+fn nodes(errs: &mut Errors, of: &Value, keys: &[&str], at: &Path) {
+    let mut count = 0;
+    for (key, value) in keys.iter().filter_map(|key| Some((key, some(of, key)?))) {
+        if *value == false || *value == "" {
+            errs.push(FieldError::invalid(at.child(key), value.clone(), "must be unset rather than false or empty"));
+        } else {
+            count += 1;
+        }
+    }
+    let detail = || format!("exactly one of `{}` is required", keys.join("`, `"));
+    match count {
+        0 => errs.push(FieldError::required(at, detail())),
+        1 => {}
+        _ => errs.push(FieldError::invalid(at, Value::Null, format!("{}, but multiple fields are set", detail()))),
+    }
+    formatted_or_empty(errs, of, "nodeName", at, names::dns1123_subdomain);
+    if let Some(selector) = some(of, "nodeSelector") {
+        node_selector(errs, selector, &at.child("nodeSelector"));
+    }
+}
+
+/// The path of a map entry. A key that is too long is shortened, as upstream does.
+fn entry_path(path: &Path, key: &str, max: usize) -> Path {
+    let (head, tail) = ((max - 2) / 2, (max - 3) / 2);
+    match key.get(..head).zip(key.get(key.len().saturating_sub(tail)..)) {
+        Some((head, tail)) if key.len() > max => path.key(&format!("{head}...{tail}")),
+        _ => path.key(key),
+    }
+}
+
+fn device(errs: &mut Errors, device: &Value, path: &Path) {
+    const NAME_BYTES_MAX: usize = 63 + 1 + 32;
+    for key in ["attributes", "capacity"] {
+        for (name, value) in entries(device, key) {
+            let at = entry_path(&path.child(key), name, NAME_BYTES_MAX);
+            invalid_all(errs, &at, name, attribute_name(name));
+            if key == "attributes" {
+                attribute(errs, value, &at);
+            } else if some(value, "requestPolicy").is_some() && !flag(device, "allowMultipleAllocations") {
+                errs.push(FieldError::forbidden(at.child("requestPolicy"), "allowMultipleAllocations must be true"));
+            }
+        }
+    }
+    let count = entries(device, "attributes").count() + entries(device, "capacity").count();
+    if count > ITEMS_MAX {
+        errs.push(FieldError::invalid(
+            path,
+            count,
+            format!("the total number of attributes and capacities must not exceed {ITEMS_MAX}"),
+        ));
+    }
+    for (taint, at) in bounded(errs, device, "taints", TAINTS_MAX, path) {
+        formatted(errs, taint, "key", &at, names::qualified_name);
+        formatted(errs, taint, "value", &at, names::label_value);
+        required_one_of(errs, taint, "effect", &at, &TAINT_EFFECTS);
+    }
+    for (consumption, at) in indexed(device, "consumesCounters", path) {
+        required_formatted(errs, consumption, "counterSet", &at, names::dns1123_label);
+        counters(errs, consumption, &at);
+    }
+    let mut seen = HashSet::new();
+    for (key, other) in
+        [("bindingConditions", "bindingFailureConditions"), ("bindingFailureConditions", "bindingConditions")]
+    {
+        for (kind, at) in bounded(errs, device, key, BINDING_CONDITIONS_MAX, path) {
+            invalid_all(errs, &at, kind.clone(), names::qualified_name(kind.as_str().unwrap_or_default()));
+            if !seen.insert(kind) {
+                errs.push(FieldError::duplicate(at, kind.clone()));
+            }
+        }
+        if list(device, key).is_empty() && !list(device, other).is_empty() {
+            errs.push(FieldError::required(path.child(key), format!("{key} are required to use {other}")));
+        }
+    }
+}
+
+fn attribute(errs: &mut Errors, attribute: &Value, at: &Path) {
+    if attribute.as_object().is_none_or(|values| values.len() != 1) {
+        errs.push(FieldError::invalid(at, attribute.clone(), "exactly one value must be specified"));
+    }
+    for key in ["string", "version"] {
+        max_bytes(errs, attribute, key, at, VALUE_BYTES_MAX);
+    }
+    formatted_if_set(errs, attribute, "version", at, |version| {
+        if crate::cel::is_version(version) {
+            Vec::new()
+        } else {
+            vec!["must be a string compatible with semver.org spec 2.0.0".into()]
+        }
+    });
+}
+
+fn counters(errs: &mut Errors, of: &Value, at: &Path) {
+    if entries(of, "counters").next().is_none() {
+        errs.push(FieldError::required(at.child("counters"), ""));
+    }
+    for (name, _) in entries(of, "counters") {
+        invalid_all(errs, &entry_path(&at.child("counters"), name, 63), name, names::dns1123_label(name));
+    }
+}
+
+pub(crate) fn slice_change(errs: &mut Errors, new: &Value, old: &Value) {
+    let spec = |object: &Value| object.get("spec").cloned().unwrap_or_default();
+    let (new, old, at) = (spec(new), spec(old), Path::new("spec"));
+    for key in ["driver", "nodeName"] {
+        immutable(errs, &new, &old, key, &at);
+    }
+    immutable(errs, &new["pool"], &old["pool"], "name", &at.child("pool"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn check(rule: fn(&mut Errors, &Value), object: Value, expect: &[&str]) {
+        let mut errs = Errors::new();
+        rule(&mut errs, &object);
+        let found: Vec<String> = errs.iter().map(ToString::to_string).collect();
+        let fits = found.len() == expect.len() && found.iter().zip(expect).all(|(found, part)| found.contains(part));
+        assert!(fits, "{object}: {found:?}");
+    }
+
+    #[test]
+    fn slices() {
+        let of = |change: Value| {
+            let mut spec =
+                json!({"driver": "d.example.com", "pool": {"name": "p", "resourceSliceCount": 1}, "nodeName": "n"});
+            spec.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
+            json!({"spec": spec})
+        };
+        check(slice, of(json!({"devices": [{"name": "a"}, {"name": "b"}]})), &[]);
+        check(slice, of(json!({"devices": [{"name": "a"}, {"name": "a"}]})), &["devices[1]: Duplicate value"]);
+        check(slice, of(json!({"allNodes": true})), &["but multiple fields are set"]);
+        check(slice, of(json!({"nodeName": null})), &["spec: Required value: exactly one of"]);
+        check(slice, of(json!({"pool": {"name": "p"}})), &["resourceSliceCount: Invalid value: 0"]);
+    }
+}

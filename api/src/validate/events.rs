@@ -1,0 +1,99 @@
+//! Events. Both APIs are validated in the `v1` form, whose field names the errors use; `events.k8s.io` has the stricter rules.
+
+use super::check::{Errors, IMMUTABLE, Path, int, invalid_all, required, shown, some, text};
+use super::error::FieldError;
+use crate::meta::{self, names};
+use serde_json::Value;
+
+/// The rules of both APIs. `controller` is the API's name for the reporting controller.
+pub(crate) fn common(errs: &mut Errors, event: &Value, controller: &str) {
+    let (of, namespace) = (meta::str_at(event, &["involvedObject", "namespace"]), meta::namespace(event));
+    let is_timed = some(event, "eventTime").is_some();
+    let fits =
+        if of.is_empty() { matches!(namespace, "" | "default" | "kube-system") } else { is_timed || of == namespace };
+    if !fits {
+        errs.push(FieldError::invalid("involvedObject.namespace", of, "does not match event.namespace"));
+    }
+    if !is_timed {
+        return;
+    }
+    match text(event, "reportingComponent") {
+        "" => errs.push(FieldError::required(controller, "")),
+        name => invalid_all(errs, &Path::new(controller), name, names::qualified_name(name)),
+    }
+    for (key, max) in [("reportingInstance", 128), ("action", 128), ("reason", 128), ("message", 1024)] {
+        if key != "message" {
+            required(errs, event, key, &Path::new(""));
+        }
+        if text(event, key).len() > max {
+            errs.push(FieldError::invalid(key, "", format!("can have at most {max} characters")));
+        }
+    }
+}
+
+fn core_form(event: &Value) -> Value {
+    let mut event = event.clone();
+    crate::events::to_core(&mut event);
+    event
+}
+
+/// A new event of `events.k8s.io`.
+pub(crate) fn create(errs: &mut Errors, event: &Value) {
+    let event = &core_form(event);
+    common(errs, event, "reportingController");
+    series(errs, event);
+    if some(event, "eventTime").is_none() {
+        errs.push(FieldError::required("eventTime", ""));
+    }
+    match text(event, "type") {
+        "Normal" | "Warning" => {}
+        "" => errs.push(FieldError::required("type", "")),
+        other => errs.push(FieldError::invalid("type", "", format!("has invalid value: {other}"))),
+    }
+    for key in
+        ["firstTimestamp", "lastTimestamp", "count", "source"].into_iter().filter(|key| value(event, key).is_some())
+    {
+        errs.push(FieldError::invalid(key, "", "needs to be unset"));
+    }
+}
+
+/// Through `events.k8s.io`, only the series of an event may change.
+pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
+    const FIXED: [&str; 13] = [
+        "involvedObject",
+        "reason",
+        "message",
+        "source",
+        "firstTimestamp",
+        "lastTimestamp",
+        "count",
+        "type",
+        "eventTime",
+        "action",
+        "related",
+        "reportingComponent",
+        "reportingInstance",
+    ];
+    let (new, old) = (&core_form(new), &core_form(old));
+    common(errs, new, "reportingController");
+    series(errs, new);
+    for key in FIXED.into_iter().filter(|key| value(new, key) != value(old, key)) {
+        let name = if key == "reportingComponent" { "reportingController" } else { key };
+        errs.push(FieldError::invalid(name, shown(new, key), IMMUTABLE));
+    }
+}
+
+/// The two forms differ in which empty fields they carry.
+fn value<'a>(event: &'a Value, key: &str) -> Option<&'a Value> {
+    some(event, key).filter(|value| **value != "" && value.as_object().is_none_or(|fields| !fields.is_empty()))
+}
+
+fn series(errs: &mut Errors, event: &Value) {
+    let Some(series) = some(event, "series") else { return };
+    if int(series, "count").unwrap_or(0) < 2 {
+        errs.push(FieldError::invalid("series.count", "", "should be at least 2"));
+    }
+    if some(series, "lastObservedTime").is_none() {
+        errs.push(FieldError::required("series.lastObservedTime", ""));
+    }
+}

@@ -1,0 +1,133 @@
+//! What a write to a Job's `status` may contain. Another controller may manage a Job (`spec.managedBy`), and its clients rely on the same life cycle.
+
+use super::batch::index_ranges;
+use super::check::{Errors, IMMUTABLE, Path, field, flag, indexed, int, list, non_negative, shown, some, text};
+use super::error::FieldError;
+use crate::meta;
+use serde_json::Value;
+use std::collections::HashSet;
+
+const COMPLETE: &str = "Complete";
+const FAILED: &str = "Failed";
+const FAILURE_TARGET: &str = "FailureTarget";
+const SUCCESS: &str = "SuccessCriteriaMet";
+
+fn holds(status: &Value, kind: &str) -> bool {
+    list(status, "conditions").iter().any(|c| text(c, "type") == kind && text(c, "status") == "True")
+}
+
+pub(crate) fn update(errs: &mut Errors, new: &Value, old: &Value) {
+    let (spec, status, was, path) =
+        (field(new, "spec"), field(new, "status"), field(old, "status"), Path::new("status"));
+    counts(errs, spec, status, was, &path);
+    conditions(errs, status, was, &path.child("conditions"));
+    times(errs, spec, status, was, &path);
+    indexes(errs, spec, status, &path);
+}
+
+fn counts(errs: &mut Errors, spec: &Value, status: &Value, was: &Value, path: &Path) {
+    let count = |of: &Value, key: &str| int(of, key).unwrap_or(0);
+    for key in ["active", "succeeded", "failed", "ready", "terminating"] {
+        non_negative(errs, status, key, path);
+    }
+    let (uncounted, at) = (field(status, "uncountedTerminatedPods"), path.child("uncountedTerminatedPods"));
+    let mut seen = HashSet::new();
+    for (uid, at) in ["succeeded", "failed"].into_iter().flat_map(|key| indexed(uncounted, key, &at)) {
+        if uid == "" {
+            errs.push(FieldError::invalid(at, "", "must not be empty"));
+        } else if !seen.insert(uid) {
+            errs.push(FieldError::duplicate(at, uid.clone()));
+        }
+    }
+    if holds(status, COMPLETE) || holds(status, FAILED) {
+        for key in ["active", "terminating"].into_iter().filter(|key| count(status, key) > 0) {
+            errs.push(FieldError::invalid(path.child(key), count(status, key), "must be 0 for a finished job"));
+        }
+        if !list(uncounted, "succeeded").is_empty() || !list(uncounted, "failed").is_empty() {
+            errs.push(FieldError::invalid(at, uncounted.clone(), "must be empty for a finished job"));
+        }
+    }
+    if int(status, "ready").is_some_and(|ready| ready > count(status, "active")) {
+        errs.push(FieldError::invalid(
+            path.child("ready"),
+            count(status, "ready"),
+            "cannot set more ready pods than active",
+        ));
+    }
+    // An indexed Job that is scaled down loses the indexes that are out of range.
+    let may_shrink = text(spec, "completionMode") == "Indexed"
+        && (int(spec, "completions") == int(spec, "parallelism")
+            || some(status, "completedIndexes") != some(was, "completedIndexes"));
+    for key in ["failed", "succeeded"] {
+        if count(status, key) < count(was, key) && !(key == "succeeded" && may_shrink) {
+            errs.push(FieldError::invalid(
+                path.child(key),
+                count(status, key),
+                format!("cannot decrease the {key} counter"),
+            ));
+        }
+    }
+}
+
+fn conditions(errs: &mut Errors, status: &Value, was: &Value, path: &Path) {
+    let mut reject = |detail: String| errs.push(FieldError::invalid_unshown(path, detail));
+    for kind in [COMPLETE, FAILED, FAILURE_TARGET, SUCCESS] {
+        if holds(was, kind) && !holds(status, kind) {
+            reject(format!("cannot disable the {kind}=True condition"));
+        }
+    }
+    for (success, failure) in
+        [(COMPLETE, FAILED), (COMPLETE, FAILURE_TARGET), (SUCCESS, FAILED), (SUCCESS, FAILURE_TARGET)]
+    {
+        if holds(status, success) && holds(status, failure) {
+            reject(format!("cannot set both {success}=True and {failure}=True"));
+        }
+    }
+    for (last, first) in [(COMPLETE, SUCCESS), (FAILED, FAILURE_TARGET)] {
+        if holds(status, last) && !holds(status, first) {
+            reject(format!("cannot set {last}=True without {first}=True"));
+        }
+    }
+}
+
+fn times(errs: &mut Errors, spec: &Value, status: &Value, was: &Value, path: &Path) {
+    let time = |of: &Value, key: &str| meta::time_at(of, &[key]);
+    let (start, end) = (time(status, "startTime"), time(status, "completionTime"));
+    let problem = match (end, holds(status, COMPLETE)) {
+        (None, true) => Some("is required when the Complete condition is true"),
+        (Some(_), false) => Some("cannot be set unless the Complete condition is true"),
+        (Some(_), true) if end < start => Some("must be equal to or after `startTime`"),
+        (None, false) => None,
+        _ => time(was, "completionTime").filter(|before| Some(*before) != end).map(|_| IMMUTABLE),
+    };
+    if let Some(detail) = problem {
+        errs.push(FieldError::invalid(path.child("completionTime"), shown(status, "completionTime"), detail));
+    }
+    let is_paused = flag(spec, "suspend") || holds(was, "Suspended");
+    if !is_paused && time(was, "startTime").is_some_and(|before| Some(before) != start) {
+        errs.push(FieldError::required(path.child("startTime"), "cannot be changed or removed for an unsuspended job"));
+    }
+}
+
+fn indexes(errs: &mut Errors, spec: &Value, status: &Value, path: &Path) {
+    let mut reject =
+        |key: &str, detail: &str| errs.push(FieldError::invalid(path.child(key), shown(status, key), detail));
+    if text(spec, "completionMode") != "Indexed" && !text(status, "completedIndexes").is_empty() {
+        reject("completedIndexes", "requires indexed completion mode");
+    }
+    if some(spec, "backoffLimitPerIndex").is_none() && some(status, "failedIndexes").is_some() {
+        reject("failedIndexes", "requires backoffLimitPerIndex");
+    }
+    let Some(completions) = int(spec, "completions") else { return };
+    let mut ranges = Vec::new();
+    for key in ["completedIndexes", "failedIndexes"] {
+        match index_ranges(text(status, key), completions) {
+            Ok(found) => ranges.extend(found),
+            Err(why) => reject(key, &format!("error parsing {key}: {why}")),
+        }
+    }
+    ranges.sort_unstable();
+    if ranges.windows(2).any(|pair| pair[1].0 <= pair[0].1) {
+        reject("failedIndexes", "must not overlap with completedIndexes");
+    }
+}

@@ -1,0 +1,119 @@
+//! Pod annotations that have a meaning: mirror pods, deletion cost, tolerations, and the older form of seccomp and AppArmor profiles.
+
+use super::{all_containers, scheduling};
+use crate::meta;
+use crate::strategy::pod::{APP_ARMOR_PREFIX, profile_of_annotation};
+use crate::validate::check::{Errors, Path, entries, field, local_descending_path, some, text};
+use crate::validate::error::FieldError;
+use serde_json::Value;
+use std::collections::HashSet;
+
+pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
+const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
+const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
+const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
+const SECCOMP_PREFIX: &str = "container.seccomp.security.alpha.kubernetes.io/";
+
+fn annotations(pod: &Value) -> impl Iterator<Item = (&str, &str)> {
+    entries(field(pod, "metadata"), "annotations").map(|(key, value)| (key, value.as_str().unwrap_or_default()))
+}
+
+/// Validates the annotations of a pod or a pod template; `path` is that of the annotations.
+pub(super) fn values(errs: &mut Errors, pod: &Value, path: &Path) {
+    let spec = field(pod, "spec");
+    let mut containers: Option<HashSet<&str>> = None;
+    for (key, value) in annotations(pod) {
+        let mut invalid = |detail: &str| errs.push(FieldError::invalid(path.key(key), value, detail));
+        if let Some(container) = key.strip_prefix(APP_ARMOR_PREFIX) {
+            let names = || all_containers(spec, path).map(|(container, _)| text(container, "name"));
+            if !containers.get_or_insert_with(|| names().collect()).contains(container) {
+                invalid("container not found");
+            }
+            if !value.is_empty() && profile_of_annotation(value).is_none() {
+                invalid("invalid AppArmor profile name: use runtime/default, unconfined or localhost/NAME");
+            }
+        } else if key == MIRROR && text(spec, "nodeName").is_empty() {
+            invalid("must set spec.nodeName if mirror pod annotation is set");
+        } else if key == DELETION_COST && !is_deletion_cost(value) {
+            invalid("must be a 32bit integer");
+        } else if key == TOLERATIONS && !value.is_empty() {
+            match serde_json::from_str::<Vec<Value>>(value) {
+                Ok(all) => scheduling::tolerations(errs, &all, &path.child(key)),
+                Err(error) => errs.push(FieldError::invalid(path, key, error.to_string())),
+            }
+        } else if key == SECCOMP_POD || key.starts_with(SECCOMP_PREFIX) {
+            if let Some(file) = value.strip_prefix("localhost/") {
+                local_descending_path(errs, file, &path.child(key));
+            } else if seccomp_profile(value).is_none() {
+                errs.push(FieldError::invalid(path.child(key), value, "must be a valid seccomp profile"));
+            }
+        }
+    }
+}
+
+fn is_deletion_cost(value: &str) -> bool {
+    value.parse::<i32>().is_ok() && (value == "0" || !value.starts_with(['+', '0']))
+}
+
+fn seccomp_profile(annotation: &str) -> Option<Value> {
+    profile_of_annotation(if annotation == "docker/default" { "runtime/default" } else { annotation })
+}
+
+/// A profile that is given both as an annotation and as a field must be the same in both.
+pub(super) fn match_fields(errs: &mut Errors, pod: &Value, spec_path: &Path) {
+    if meta::annotations(pod).is_none() {
+        return;
+    }
+    let spec = field(pod, "spec");
+    let mut compare = |annotated: Option<Option<Value>>, given: Option<&Value>, at: &Path, key: &str| {
+        let (Some(annotated), Some(given)) = (annotated, given) else { return };
+        if !matches!(text(given, "type"), "Localhost" | "RuntimeDefault" | "Unconfined") {
+            return;
+        }
+        let annotated = annotated.unwrap_or_default();
+        let parts: &[&str] = if text(given, "type") == "Localhost" { &["type", "localhostProfile"] } else { &["type"] };
+        if let Some(part) = parts.iter().find(|part| some(&annotated, part) != some(given, part)) {
+            let at = at.child("securityContext").child(key).child(part);
+            errs.push(FieldError::forbidden(at, "must match the profile in the annotation"));
+        }
+    };
+    let profile = |holder, key| some(field(holder, "securityContext"), key);
+    let annotated = meta::annotation(pod, SECCOMP_POD).map(seccomp_profile);
+    compare(annotated, profile(spec, "seccompProfile"), spec_path, "seccompProfile");
+    let is_windows = meta::str_at(spec, &["os", "name"]) == "windows";
+    for (container, at) in all_containers(spec, spec_path) {
+        let annotation = |prefix: &str| meta::annotation(pod, &format!("{prefix}{}", text(container, "name")));
+        compare(
+            annotation(SECCOMP_PREFIX).map(seccomp_profile),
+            profile(container, "seccompProfile"),
+            &at,
+            "seccompProfile",
+        );
+        let given = profile(container, "appArmorProfile").or(profile(spec, "appArmorProfile")).filter(|_| !is_windows);
+        compare(annotation(APP_ARMOR_PREFIX).map(profile_of_annotation), given, &at, "appArmorProfile");
+    }
+}
+
+/// Admission checks AppArmor profiles when a pod is created, and a node removes a mirror pod that it has no file for. So neither annotation may change.
+pub(super) fn update(errs: &mut Errors, new: &Value, old: &Value) {
+    let mut changed = |from: &Value, to: &Value, is_removal: bool| {
+        for (key, value) in annotations(from) {
+            let what = match key {
+                MIRROR => "mirror pod annotation",
+                key if key.starts_with(APP_ARMOR_PREFIX) => "AppArmor annotations",
+                _ => continue,
+            };
+            let verb = match meta::annotation(to, key) {
+                other if is_removal && other != Some(value) => "remove or update",
+                None => "add",
+                Some(_) => continue,
+            };
+            errs.push(FieldError::forbidden(
+                Path::new("metadata.annotations").key(key),
+                format!("may not {verb} {what}"),
+            ));
+        }
+    };
+    changed(old, new, true);
+    changed(new, old, false);
+}

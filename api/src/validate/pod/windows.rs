@@ -1,0 +1,74 @@
+//! Windows options of pods. Skiff has no Windows nodes, but manifests for mixed clusters contain them.
+
+use super::all_containers;
+use crate::meta::{self, names};
+use crate::validate::check::{Errors, Path, flag, formatted_if_set, max_bytes, required, some};
+use crate::validate::error::FieldError;
+use serde_json::Value;
+
+const CREDENTIAL_SPEC_BYTES_MAX: usize = 64 * 1024;
+const DOMAIN_BYTES_MAX: usize = 255;
+const USER_BYTES_MAX: usize = 104;
+
+/// The `windowsOptions` of the security context at `path`.
+pub(super) fn options(errs: &mut Errors, context: &Value, path: &Path) {
+    let Some(options) = some(context, "windowsOptions") else { return };
+    let at = path.child("windowsOptions");
+    formatted_if_set(errs, options, "gmsaCredentialSpecName", &at, names::dns1123_subdomain);
+    if some(options, "gmsaCredentialSpec").is_some() && required(errs, options, "gmsaCredentialSpec", &at) {
+        max_bytes(errs, options, "gmsaCredentialSpec", &at, CREDENTIAL_SPEC_BYTES_MAX);
+    }
+    formatted_if_set(errs, options, "runAsUserName", &at, user_name);
+}
+
+fn user_name(name: &str) -> Vec<String> {
+    let (domain, user) = name.split_once('\\').map_or((None, name), |(domain, user)| (Some(domain), user));
+    let is_domain = |domain: &str| {
+        let is_netbios = (1..=15).contains(&domain.len())
+            && !domain.starts_with('.')
+            && !domain.contains(['/', ':', '*', '?', '"', '<', '>', '|']);
+        is_netbios || domain.len() <= DOMAIN_BYTES_MAX && names::dns1123_subdomain(&domain.to_lowercase()).is_empty()
+    };
+    let problem = if name.contains(|c: char| c.is_ascii_control()) {
+        "must not contain control characters"
+    } else if !domain.is_none_or(is_domain) {
+        "the domain must be a NetBIOS or DNS name"
+    } else if user.len() > USER_BYTES_MAX || user.chars().all(|c| c == '.' || c == ' ') {
+        "the user must have 1 to 104 characters, and not only periods or spaces"
+    } else if user.contains(|c| r#""/\:;|=,+*?<>@[]"#.contains(c)) {
+        r#"the user must not contain any of "/\:;|=,+*?<>@[]"#
+    } else {
+        return Vec::new();
+    };
+    vec![problem.into()]
+}
+
+/// Either all containers are host processes, on the host's network, or none is.
+pub(super) fn host_process(errs: &mut Errors, spec: &Value, path: &Path) {
+    const FIELD: [&str; 3] = ["securityContext", "windowsOptions", "hostProcess"];
+    let of = |holder: &Value| meta::at(holder, &FIELD).and_then(Value::as_bool);
+    let (mut all, mut on_host) = (0, 0);
+    for (container, at) in all_containers(spec, path) {
+        if let (Some(pod), Some(own)) = (of(spec), of(container))
+            && pod != own
+        {
+            errs.push(FieldError::invalid(
+                at.child(&FIELD.join(".")),
+                own,
+                "must be the same as the pod's hostProcess",
+            ));
+        }
+        all += 1;
+        on_host += usize::from(of(container).or(of(spec)) == Some(true));
+    }
+    if on_host > 0 && on_host < all {
+        errs.push(FieldError::invalid(path, "", "if any container is a hostProcess container, all must be"));
+    }
+    if on_host > 0 && !flag(spec, "hostNetwork") {
+        errs.push(FieldError::invalid(
+            path.child("hostNetwork"),
+            false,
+            "must be true if the pod has hostProcess containers",
+        ));
+    }
+}

@@ -1,0 +1,78 @@
+//! The three kinds of SubjectAccessReview.
+
+use super::check::{Errors, Path, entries, field, indexed, list, required, some, text};
+use super::error::FieldError;
+use super::selectors::label_requirement;
+use serde_json::{Value, json};
+
+/// What is wrong with an access review. `namespace` is that of a LocalSubjectAccessReview's path.
+pub fn access(review: &Value, is_self: bool, namespace: Option<&str>) -> Vec<FieldError> {
+    let (spec, mut errs) = (field(review, "spec"), Errors::new());
+    let (resource, other) = (some(spec, "resourceAttributes"), some(spec, "nonResourceAttributes"));
+    match (resource, other) {
+        (Some(_), Some(other)) => {
+            let value = json!({"Path": text(other, "path"), "Verb": text(other, "verb")});
+            errs.push(FieldError::invalid(
+                "spec.nonResourceAttributes",
+                value,
+                "cannot be specified in combination with resourceAttributes",
+            ));
+        }
+        (None, None) => {
+            let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
+            errs.push(FieldError::invalid("spec.resourceAttributes", Value::Null, detail));
+        }
+        _ => {}
+    }
+    if !is_self && text(spec, "user").is_empty() && list(spec, "groups").is_empty() {
+        errs.push(FieldError::invalid("spec.user", "", "at least one of user or group must be specified"));
+    }
+    for key in ["fieldSelector", "labelSelector"] {
+        if let Some(given) = resource.and_then(|resource| some(resource, key)) {
+            selector(&mut errs, given, key == "labelSelector", &Path::new("spec.resourceAttributes").child(key));
+        }
+    }
+    let is_set = |(key, value): (&str, &Value)| !matches!(key, "managedFields" | "namespace") && !value.is_null();
+    if entries(review, "metadata").any(is_set) {
+        errs.push(FieldError::invalid_unshown("metadata", "must be empty"));
+    }
+    if let Some(namespace) = namespace {
+        if let Some(given) = resource.map(|resource| text(resource, "namespace")).filter(|given| *given != namespace) {
+            errs.push(FieldError::invalid("spec.resourceAttributes.namespace", given, "must match metadata.namespace"));
+        }
+        if let Some(other) = other {
+            errs.push(FieldError::invalid(
+                "spec.nonResourceAttributes",
+                other.clone(),
+                "disallowed on this kind of request",
+            ));
+        }
+    }
+    errs
+}
+
+fn selector(errs: &mut Errors, selector: &Value, is_of_labels: bool, path: &Path) {
+    match (text(selector, "rawSelector"), list(selector, "requirements")) {
+        ("", []) => {
+            errs.push(FieldError::required(path.child("requirements"), "requirements or rawSelector is required"))
+        }
+        ("", _) | (_, []) => {}
+        (raw, _) => errs.push(FieldError::invalid(
+            path.child("rawSelector"),
+            raw,
+            "may not be specified together with requirements",
+        )),
+    }
+    for (requirement, at) in indexed(selector, "requirements", path) {
+        let mut found = Errors::new();
+        label_requirement(&mut found, requirement, &at);
+        // A newer client may know more operators, and the keys and values of fields have no format.
+        let is_relevant = |error: &FieldError| {
+            error.field.ends_with(".values") || is_of_labels && !error.field.ends_with(".operator")
+        };
+        errs.extend(found.into_iter().filter(is_relevant));
+        if !is_of_labels {
+            required(errs, requirement, "key", &at);
+        }
+    }
+}
