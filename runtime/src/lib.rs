@@ -24,6 +24,7 @@ pub mod data_format;
 mod error;
 mod helper;
 pub mod image;
+mod implicit_dirs;
 mod overlay;
 pub mod owned;
 pub mod private;

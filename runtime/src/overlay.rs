@@ -44,7 +44,10 @@ impl Overlay<'_> {
         // Volatile: a container's own layer never outlives the machine, so its end need not wait for a disk (Linux 5.10). Who keeps it sees to that.
         let volatile = format!("{options},volatile");
         let quick = if own.is_some() { attempt(&volatile) } else { Err(nix::Error::EINVAL) };
-        Ok(quick.or_else(|_| attempt(&options))?)
+        quick.or_else(|_| attempt(&options))?;
+        let Some(own) = self.own else { return Ok(()) };
+        let layers = distinct(self.layers).into_iter().map(|layer| self.layers_dir.join(layer)).collect();
+        crate::implicit_dirs::correct(layers, &own.join("upper"), root)
     }
 }
 

@@ -113,6 +113,19 @@ pub struct ContainerSpec {
     pub labels: std::collections::BTreeMap<String, String>,
 }
 
+/// Keeps one entry for each name, at its first position and with its last value.
+pub fn merge_env(variables: impl IntoIterator<Item = (String, String)>) -> Vec<(String, String)> {
+    let (mut merged, mut positions) = (Vec::<(String, String)>::new(), std::collections::HashMap::new());
+    for (name, value) in variables {
+        let position = *positions.entry(name.clone()).or_insert(merged.len());
+        match merged.get_mut(position) {
+            Some(entry) => entry.1 = value,
+            None => merged.push((name, value)),
+        }
+    }
+    merged
+}
+
 /// A directory, file or device of the host inside a container.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]

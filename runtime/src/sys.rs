@@ -66,10 +66,17 @@ pub fn open_in_root(root: RawFd, path: &Path, flags: OFlag) -> io::Result<OwnedF
     let mut how: libc::open_how = unsafe { std::mem::zeroed() };
     how.flags = (flags | OFlag::O_CLOEXEC).bits() as u64;
     how.resolve = libc::RESOLVE_IN_ROOT | libc::RESOLVE_NO_MAGICLINKS;
-    // SAFETY: path and how live for the call and the size is how's own.
-    let fd = unsafe { libc::syscall(libc::SYS_openat2, root, path.as_ptr(), &how, size_of::<libc::open_how>()) };
-    // SAFETY: on success the descriptor is new and ours.
-    check(fd).map(|fd| unsafe { OwnedFd::from_raw_fd(fd as RawFd) })
+    let mut attempts = 0;
+    loop {
+        // SAFETY: path and how live for the call and the size is how's own.
+        let fd = unsafe { libc::syscall(libc::SYS_openat2, root, path.as_ptr(), &how, size_of::<libc::open_how>()) };
+        match check(fd) {
+            // A rename or mount anywhere on the host coincided with a `..` (openat2(2)).
+            Err(error) if error.raw_os_error() == Some(libc::EAGAIN) && attempts < 128 => attempts += 1,
+            // SAFETY: on success the descriptor is new and ours.
+            result => return result.map(|fd| unsafe { OwnedFd::from_raw_fd(fd as RawFd) }),
+        }
+    }
 }
 
 /// What to make where nothing is.
@@ -81,10 +88,24 @@ pub enum Make {
 
 /// Opens (`O_PATH`) a path below `root`, making what is missing. A dangling symbolic link is followed within the root.
 pub fn make_in_root(root: RawFd, path: &Path, make: Make) -> io::Result<OwnedFd> {
-    make_in_root_at(root, path, make, 0)
+    make_in_root_at(root, path, make, None, 0)
 }
 
-fn make_in_root_at(root: RawFd, path: &Path, make: Make, depth: usize) -> io::Result<OwnedFd> {
+/// Called with each directory that was created.
+type OnCreate<'a> = &'a dyn Fn(&OwnedFd) -> io::Result<()>;
+
+/// [`make_in_root`] for a directory, with a hook for each one that it creates.
+pub fn make_dirs_in_root(root: RawFd, path: &Path, created: OnCreate<'_>) -> io::Result<OwnedFd> {
+    make_in_root_at(root, path, Make::Dir, Some(created), 0)
+}
+
+fn make_in_root_at(
+    root: RawFd,
+    path: &Path,
+    make: Make,
+    created: Option<OnCreate<'_>>,
+    depth: usize,
+) -> io::Result<OwnedFd> {
     if depth > 16 {
         return Err(io::Error::from_raw_os_error(libc::ELOOP));
     }
@@ -114,13 +135,22 @@ fn make_in_root_at(root: RawFd, path: &Path, make: Make, depth: usize) -> io::Re
             nix::sys::stat::mkdirat(&parent, name, Mode::from_bits_truncate(0o755))
         };
         match made {
-            Ok(()) => {}
+            Ok(()) => {
+                if let Some(created) = created {
+                    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+                    created(&nix::fcntl::openat(&parent, name, flags, Mode::empty())?)?;
+                }
+            }
             Err(nix::Error::EEXIST) => {
-                let target = nix::fcntl::readlinkat(&parent, name)?;
+                let target = match nix::fcntl::readlinkat(&parent, name) {
+                    // Not a link: another container created the same path meanwhile.
+                    Err(nix::Error::EINVAL) => continue,
+                    target => target?,
+                };
                 let mut next = if Path::new(&target).is_absolute() { PathBuf::new() } else { before };
                 next.push(Path::new(&target).strip_prefix("/").unwrap_or(Path::new(&target)));
                 parts[index + 1..].iter().for_each(|part| next.push(part));
-                return make_in_root_at(root, &next, make, depth + 1);
+                return make_in_root_at(root, &next, make, created, depth + 1);
             }
             Err(error) => return Err(error.into()),
         }
@@ -184,10 +214,16 @@ fn set_attributes(mount: &impl AsRawFd, attr: libc::mount_attr, recursive: bool)
 /// A copy of the mount at `source` (its subtree from there on, with all mounts below), not attached anywhere. It goes
 /// away with its descriptor. Needs Linux 5.2.
 pub fn clone_tree(source: &impl AsRawFd) -> io::Result<OwnedFd> {
-    let flags = libc::OPEN_TREE_CLONE
-        | libc::OPEN_TREE_CLOEXEC
-        | libc::AT_EMPTY_PATH as libc::c_uint
-        | libc::AT_RECURSIVE as libc::c_uint;
+    open_tree(source, libc::AT_RECURSIVE)
+}
+
+/// [`clone_tree`] without the mounts below `source`.
+pub fn clone_mount(source: &impl AsRawFd) -> io::Result<OwnedFd> {
+    open_tree(source, 0)
+}
+
+fn open_tree(source: &impl AsRawFd, flags: libc::c_int) -> io::Result<OwnedFd> {
+    let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC | (libc::AT_EMPTY_PATH | flags) as libc::c_uint;
     // SAFETY: the path lives for the call.
     let fd = unsafe { libc::syscall(libc::SYS_open_tree, source.as_raw_fd(), EMPTY.as_ptr(), flags) };
     // SAFETY: on success the descriptor is new and ours.
@@ -246,6 +282,34 @@ pub fn is_proc(fd: &impl AsRawFd) -> io::Result<bool> {
         stat.f_type
     };
     Ok(kind == libc::PROC_SUPER_MAGIC)
+}
+
+/// An extended attribute of at most 64 bytes, without following a link.
+pub fn attribute(path: &Path, name: &CStr) -> Option<Vec<u8>> {
+    let (path, mut value) = (cstring(path.as_os_str().as_encoded_bytes()).ok()?, [0u8; 64]);
+    // SAFETY: all pointers live for the call and the length is the buffer's.
+    let length = unsafe { libc::lgetxattr(path.as_ptr(), name.as_ptr(), value.as_mut_ptr().cast(), value.len()) };
+    Some(value[..usize::try_from(length).ok()?].to_vec())
+}
+
+/// Whether a descriptor is the character device with these numbers.
+pub fn is_char_device(fd: &OwnedFd, major: u32, minor: u32) -> io::Result<bool> {
+    let stat = nix::sys::stat::fstat(fd)?;
+    Ok(stat.st_mode & libc::S_IFMT == libc::S_IFCHR && stat.st_rdev == libc::makedev(major, minor))
+}
+
+/// Closes all descriptors from `first` on, except `keep`, which is not below `first`.
+///
+/// # Safety
+/// The caller is a forked child that neither uses nor drops the closed descriptors afterwards.
+pub unsafe fn close_all_but(first: u32, keep: RawFd) -> io::Result<()> {
+    for (from, until) in [(first, keep as u32), (keep as u32 + 1, u32::MAX)] {
+        if from < until {
+            // SAFETY: no pointers; the caller gives up these descriptors.
+            check(unsafe { libc::syscall(libc::SYS_close_range, from, until - 1, 0) })?;
+        }
+    }
+    Ok(())
 }
 
 /// A memory file with the running program in it, which nobody can change any more.

@@ -62,6 +62,9 @@ pub struct StartRequest {
     pub dir: String,
     /// Control group directories, already made and limited.
     pub cgroup: crate::cgroup::Cgroup,
+    /// The image's `VOLUME` paths, which stay writable in a read-only root.
+    #[serde(default)]
+    pub image_volumes: Vec<String>,
 }
 
 /// What a helper answers.

@@ -359,7 +359,7 @@ impl<O: ImageSource> Build<'_, O> {
             None => {
                 let parsed = ImageName::parse(name)?;
                 self.progress.tell(Event::Pulling { image: name });
-                let credentials = Credentials::from_docker_config(&self.options.docker_config, &parsed);
+                let credentials = Credentials::from_user_config(&self.options.docker_config, &parsed);
                 store.pull(name, credentials.as_ref()).await?
             }
         };

@@ -2,8 +2,10 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Component, Path, PathBuf};
+
+use nix::fcntl::OFlag;
 
 use crate::digests::Digests;
 use crate::dockerfile::Dockerfile;
@@ -33,7 +35,10 @@ impl Context {
             return Err(Error::new(format!("the context {} is no directory", dir.display())));
         }
         let path = dockerfile.map_or_else(|| dir.join("Dockerfile"), PathBuf::from);
-        let bytes = read(&path).map_err(|error| match error.kind() {
+        let bytes = read(&root, dir, &path).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound if path.is_symlink() => {
+                Error::new(format!("{} links to no file in the context: name its target with -f", path.display()))
+            }
             io::ErrorKind::NotFound => Error::new(format!("there is no {}: name another with -f", path.display())),
             _ => Error::io("read", &path)(error),
         })?;
@@ -44,7 +49,7 @@ impl Context {
         own.push(".dockerignore");
         let mut ignore = Ignore::default();
         for path in [PathBuf::from(own), dir.join(".dockerignore")] {
-            match read(&path) {
+            match read(&root, dir, &path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(Error::io("read", &path)(error)),
                 Ok(bytes) => {
@@ -73,9 +78,22 @@ impl Context {
     }
 }
 
-fn read(path: &Path) -> io::Result<Vec<u8>> {
+/// Reads a file. A path in the context `dir` is resolved within it, as BuildKit does: a link in a checked-out repository must not expose the host's files.
+fn read(context: &File, dir: &Path, path: &Path) -> io::Result<Vec<u8>> {
+    let absolute = std::path::absolute(path)?;
+    let inside = absolute.strip_prefix(std::path::absolute(dir)?).ok();
+    let file = match inside.filter(|inside| !inside.components().any(|part| part == Component::ParentDir)) {
+        Some(inside) => {
+            let found = File::from(skiff_runtime::open_in_root(context.as_raw_fd(), inside, OFlag::O_PATH)?);
+            if !found.metadata()?.is_file() {
+                return Err(io::Error::other("it is not a regular file"));
+            }
+            File::open(skiff_runtime::fd_path(&found))?
+        }
+        None => File::open(path)?,
+    };
     let mut bytes = Vec::new();
-    File::open(path)?.take(TEXT_BYTES_MAX).read_to_end(&mut bytes)?;
+    file.take(TEXT_BYTES_MAX).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
@@ -105,5 +123,24 @@ mod tests {
         assert!(why(&dir.join("one"), None).contains("no directory"));
         assert!(why(&dir, Some(&dir.join("none"))).contains("name another with -f"));
         fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn links_do_not_leave_the_context() {
+        let top = std::env::temp_dir().join(format!("skiff-context-links-{}", std::process::id()));
+        let dir = top.join("context");
+        fs::create_dir_all(&dir).unwrap();
+        fs::write(top.join("outside"), "FROM a").unwrap();
+        fs::write(dir.join("inside"), "FROM a").unwrap();
+        let opens = |target: &Path| {
+            let _ = fs::remove_file(dir.join("Dockerfile"));
+            std::os::unix::fs::symlink(target, dir.join("Dockerfile")).unwrap();
+            [None, Some(dir.join("Dockerfile"))].map(|file| Context::open(&dir, file.as_deref(), &top).is_ok())
+        };
+        assert_eq!(opens(Path::new("../outside")), [false; 2]);
+        assert_eq!(opens(&top.join("outside")), [false; 2]);
+        assert_eq!(opens(Path::new("inside")), [true; 2]);
+        assert!(Context::open(&dir, Some(&dir.join("../outside")), &top).is_ok(), "-f may name any file");
+        fs::remove_dir_all(top).unwrap();
     }
 }

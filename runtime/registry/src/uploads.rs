@@ -12,11 +12,14 @@ use skiff_runtime::image::Upload;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::refusal::{Body, Code, Refusal};
+use crate::request::HOME;
 
 /// How long an upload may stand still: its client may come back after a while, and goes on where it was.
 pub const STILL_MAX: Duration = Duration::from_secs(3600);
 /// Uploads under way at once.
 const UPLOADS_MAX: usize = 1000;
+/// One namespace's share of them.
+const NAMESPACE_UPLOADS_MAX: usize = 100;
 /// What is gathered before it is written. Times [`UPLOADS_MAX`], it is what uploads hold of memory: so little that none needs to wait for others, which may be slow.
 const PIECE_BYTES: usize = 64 << 10;
 /// How long a client may be silent within a body.
@@ -45,6 +48,11 @@ pub fn room(store: &ImageStore, bytes: usize) -> Result<(), Refusal> {
     if store.has_room(bytes as u64) { Ok(()) } else { Err(Refusal::new(Code::Denied, text)) }
 }
 
+/// The namespace that owns a repository; none for the cluster's own.
+fn namespace(family: &str) -> Option<&str> {
+    Some(family.strip_prefix(HOME)?.strip_prefix('/')?.split_once('/')?.0)
+}
+
 fn unknown(id: &str) -> Refusal {
     Refusal::new(Code::BlobUploadUnknown, format!("there is no upload {id:?} here (any more); begin it again"))
 }
@@ -59,6 +67,12 @@ impl Uploads {
         let mut sessions = self.sessions();
         if sessions.len() >= UPLOADS_MAX {
             let text = format!("{UPLOADS_MAX} uploads are under way; come again later");
+            return Err(Refusal::new(Code::TooManyRequests, text));
+        }
+        let own = sessions.values().filter(|session| namespace(&session.family) == namespace(family));
+        if own.count() >= NAMESPACE_UPLOADS_MAX {
+            let text =
+                format!("{NAMESPACE_UPLOADS_MAX} uploads are in progress in this namespace; finish or cancel some");
             return Err(Refusal::new(Code::TooManyRequests, text));
         }
         let id = format!("{:032x}", rand::random::<u128>());
@@ -152,5 +166,23 @@ impl Uploads {
             session.touched = Instant::now();
         }
         Ok(open)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_namespace_cannot_take_all_uploads() {
+        let dir = std::env::temp_dir().join(format!("skiff-upload-shares-{}", std::process::id()));
+        let (store, uploads) = (ImageStore::open(&dir, &[]).unwrap(), Uploads::default());
+        let begin = |path: &str| uploads.begin(&format!("{HOME}/{path}"), store.upload().unwrap(), Instant::now()).ok();
+        let ids: Vec<_> = (0..=NAMESPACE_UPLOADS_MAX).filter_map(|number| begin(&format!("a/{number}"))).collect();
+        assert_eq!(ids.len(), NAMESPACE_UPLOADS_MAX);
+        assert!(begin("b/web").is_some() && begin("web").is_some());
+        uploads.end(&ids[0]);
+        assert!(begin("a/web").is_some());
+        std::fs::remove_dir_all(dir).unwrap();
     }
 }

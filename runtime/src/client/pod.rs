@@ -177,9 +177,13 @@ impl Pod {
         let images = &self.shared.runtime.images;
         let mut pins = Vec::new();
         let mut layers = spec.layers.clone();
+        let mut image_volumes = Vec::new();
         if layers.is_empty() {
             pins.push(images.pin(&spec.image)?);
             layers = pins[0].layers();
+            if spec.security.read_only_root {
+                image_volumes = pins[0].volumes()?;
+            }
         }
         for mount in spec.mounts.iter_mut().filter(|mount| !mount.image.is_empty()) {
             let pin = images.pin(&mount.image)?;
@@ -204,6 +208,7 @@ impl Pod {
             layers,
             dir: dir.to_string_lossy().into_owned(),
             cgroup,
+            image_volumes,
         })
     }
 

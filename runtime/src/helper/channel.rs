@@ -1,8 +1,10 @@
 //! Children before they run their program: how they are forked, and how they speak with the helper.
 
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
 
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{SigSet, Signal};
@@ -65,9 +67,20 @@ impl Packet {
 }
 
 /// The first process of a shared PID namespace: it adopts and reaps, and does nothing else.
-pub fn pause() -> io::Result<i32> {
+///
+/// Containers see it in `/proc`, so it gives up the host's files and privileges before any of them starts.
+pub fn pause(pod_dir: &Path) -> io::Result<i32> {
+    let empty = pod_dir.join("empty");
+    fs::create_dir_all(&empty)?;
+    let (mut ours, theirs) = UnixStream::pair()?;
     let pid = fork_into(None, libc::CLONE_NEWPID)?;
     if pid == 0 {
+        if let Err(error) = confine_pause(&empty, theirs.as_raw_fd()) {
+            let _ = write!(&theirs, "{error}");
+            // SAFETY: ends this process at once; destructors and buffers belong to the parent.
+            unsafe { libc::_exit(1) }
+        }
+        drop(theirs);
         let _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
         let _ = nix::sys::prctl::set_name(c"skiff-pause");
         let mut children = SigSet::empty();
@@ -77,5 +90,19 @@ pub fn pause() -> io::Result<i32> {
             while matches!(waitpid(None, Some(WaitPidFlag::WNOHANG)), Ok(status) if status != WaitStatus::StillAlive) {}
         }
     }
-    Ok(pid)
+    drop(theirs);
+    let error = io::read_to_string(&mut ours)?;
+    if error.is_empty() { Ok(pid) } else { Err(io::Error::other(error)) }
+}
+
+fn confine_pause(empty: &Path, channel: RawFd) -> io::Result<()> {
+    // `..` does not lead out of a detached mount, also for a process that enters through /proc/1/root.
+    let root = sys::clone_mount(&fs::File::open(empty)?)?;
+    sys::mount_setattr(&root, libc::MOUNT_ATTR_RDONLY, 0, false)?;
+    nix::unistd::fchdir(root)?;
+    nix::unistd::chroot(".")?;
+    caps::clear(None, caps::CapSet::Permitted).map_err(|error| io::Error::other(error.to_string()))?;
+    nix::sys::prctl::set_no_new_privs()?;
+    // SAFETY: this process never returns to the helper's code.
+    unsafe { sys::close_all_but(0, channel) }
 }

@@ -2,12 +2,15 @@
 
 use std::fs;
 use std::io::{self, Read};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::fd::AsRawFd;
+use std::path::Path;
 
 use caps::{CapSet, Capability, CapsHashSet};
-use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
+use nix::fcntl::OFlag;
+use nix::unistd::{Gid, Uid, getresgid, getresuid, setgroups, setresgid, setresuid};
 
 use crate::spec::Security;
+use crate::sys;
 
 /// What Docker grants by default; the set that images are written for.
 const DEFAULT: [Capability; 14] = [
@@ -26,6 +29,9 @@ const DEFAULT: [Capability; 14] = [
     Capability::CAP_KILL,
     Capability::CAP_AUDIT_WRITE,
 ];
+
+/// The largest user or group id, as in Kubernetes. The kernel takes 4294967295 for "leave unchanged", which would mean root.
+const ID_MAX: u32 = i32::MAX as u32;
 
 /// Bytes of an image's passwd(5) or group(5): tens of thousands of users.
 const ACCOUNT_FILE_BYTES_MAX: u64 = 4 << 20;
@@ -72,8 +78,13 @@ pub fn resolve(security: &Security, passwd: &str, group: &str) -> Result<User, S
             |fields: &Vec<&str>| fields.get(3).is_some_and(|names| names.split(',').any(|name| name == entry[0]));
         groups.extend(groups_of().filter(member).filter_map(|fields| number(fields[2])));
     }
+    // Without it, a set-group-ID program would let the process shed its primary group and the denials that apply to it.
+    groups.push(gid);
     groups.sort_unstable();
     groups.dedup();
+    if let Some(id) = groups.iter().chain([&uid]).find(|id| **id > ID_MAX) {
+        return Err(format!("the user or group id {id} is out of range; use one from 0 to {ID_MAX}"));
+    }
     let home = entry.map(|fields| fields[5].to_owned()).filter(|home| !home.is_empty()).unwrap_or_else(|| "/".into());
     Ok(User { uid, gid, groups, home })
 }
@@ -87,13 +98,21 @@ pub fn resolve_here(security: &Security) -> Result<User, String> {
 /// pipe that nobody writes to, or a file without end.
 fn account_file(path: &str) -> Result<String, String> {
     let fail = |error: io::Error| format!("read {path} of the image: {error}");
-    let file = match fs::OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK | libc::O_CLOEXEC).open(path) {
-        Ok(file) => file,
-        Err(_) => return Ok(String::new()),
+    let root = fs::File::open("/").map_err(fail)?;
+    let open = |flags| -> io::Result<Option<fs::File>> {
+        let file = match sys::open_in_root(root.as_raw_fd(), Path::new(path), flags) {
+            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR)) => return Ok(None),
+            opened => fs::File::from(opened?),
+        };
+        Ok((file.metadata()?.is_file() && !sys::is_proc(&file)?).then_some(file))
     };
-    if !file.metadata().map_err(fail)?.is_file() {
+    // Opening a device can have effects by itself, so the type is checked first.
+    if open(OFlag::O_PATH).map_err(fail)?.is_none() {
         return Ok(String::new());
     }
+    let Some(file) = open(OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY).map_err(fail)? else {
+        return Ok(String::new());
+    };
     let mut bytes = Vec::new();
     file.take(ACCOUNT_FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(fail)?;
     if bytes.len() as u64 > ACCOUNT_FILE_BYTES_MAX {
@@ -152,6 +171,13 @@ pub fn become_user(user: &User, set: &CapsHashSet) -> Result<(), String> {
     // Kept over the change of user, then cut down to the set: a non-root program loses them at exec anyway.
     nix::sys::prctl::set_keepcaps(true).map_err(|error| fail("keep capabilities", error.into()))?;
     setresuid(uid, uid, uid).map_err(|error| fail("set the user", error.into()))?;
+    let users = getresuid().map_err(|error| fail("read the user", error.into()))?;
+    let groups = getresgid().map_err(|error| fail("read the group", error.into()))?;
+    if [users.real, users.effective, users.saved] != [uid; 3]
+        || [groups.real, groups.effective, groups.saved] != [gid; 3]
+    {
+        return Err(format!("the process did not become user {uid} and group {gid}"));
+    }
     let have = caps::read(None, CapSet::Permitted).map_err(|error| format!("read capabilities: {error}"))?;
     let set: CapsHashSet = set.intersection(&have).copied().collect();
     let none = CapsHashSet::new();
@@ -176,14 +202,14 @@ mod tests {
                 expect.map(|(uid, gid, groups, home)| User { uid, gid, groups: groups.to_vec(), home: home.into() });
             assert_eq!(got, expect, "{user} {uid:?} {gid:?}");
         };
-        check("", None, None, Some((0, 0, &[9, 50], "/root")));
-        check("web", None, None, Some((33, 34, &[9, 50], "/srv")));
-        check("33", None, None, Some((33, 34, &[9, 50], "/srv")));
+        check("", None, None, Some((0, 0, &[0, 9, 50], "/root")));
+        check("web", None, None, Some((33, 34, &[9, 34, 50], "/srv")));
+        check("33", None, None, Some((33, 34, &[9, 34, 50], "/srv")));
         check("web:extra", None, None, Some((33, 50, &[9, 50], "/srv")));
-        check("1000:1001", None, None, Some((1000, 1001, &[9], "/")));
-        check("web", Some(1000), None, Some((1000, 0, &[9], "/")));
-        check("", Some(33), Some(5), Some((33, 5, &[9, 50], "/srv")));
-        check("nohome", None, None, Some((7, 7, &[9], "/")));
+        check("1000:1001", None, None, Some((1000, 1001, &[9, 1001], "/")));
+        check("web", Some(1000), None, Some((1000, 0, &[0, 9], "/")));
+        check("", Some(33), Some(5), Some((33, 5, &[5, 9, 50], "/srv")));
+        check("nohome", None, None, Some((7, 7, &[7, 9], "/")));
         check("nobody", None, None, None);
         check("web:none", None, None, None);
     }
@@ -201,5 +227,16 @@ mod tests {
         check(&["NET_BIND_SERVICE"], &["ALL"], Some(1));
         check(&["ALL"], &["SYS_ADMIN"], Some(caps::all().len() - 1));
         check(&["NO_SUCH"], &[], None);
+    }
+
+    #[test]
+    fn ids_above_the_limit_are_rejected_from_every_source() {
+        let passwd = "big:x:4294967295:1::/:\nbiggroup:x:1:2147483648::/:\nmember:x:2:2::/:";
+        let group = "huge:x:4294967295:member";
+        let resolved = |user: &str| resolve(&Security { user: user.into(), ..Security::default() }, passwd, group);
+        for user in ["4294967295", "2147483648", "5:4294967295", "big", "biggroup", "member", "5:huge"] {
+            assert!(resolved(user).unwrap_err().contains("out of range"), "{user}");
+        }
+        assert_eq!(resolved("2147483647").unwrap().uid, ID_MAX);
     }
 }

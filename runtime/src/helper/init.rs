@@ -10,7 +10,7 @@ use std::convert::Infallible;
 use std::ffi::CString;
 use std::fs;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::path::Path;
 
 use nix::sched::{CloneFlags, unshare};
@@ -22,7 +22,7 @@ use super::sandbox::Sandbox;
 use super::users::{self, Users};
 use super::{devices, mounts, seccomp};
 use crate::profile::SeccompProfile;
-use crate::spec::{ContainerSpec, ExecSpec, PodSpec, Rlimit, Security};
+use crate::spec::{ContainerSpec, ExecSpec, PodSpec, Rlimit, Security, merge_env};
 use crate::sys;
 use crate::wire::{self, StartRequest};
 
@@ -114,16 +114,22 @@ pub fn become_program(
         None => terminal(&user, program.window, channel)?,
     }
     let cwd = if program.cwd.is_empty() { "/" } else { program.cwd.as_str() };
-    fs::create_dir_all(cwd).map_err(|error| format!("make the working directory {cwd}: {error}"))?;
-    std::env::set_current_dir(cwd).map_err(|error| format!("change to the working directory {cwd}: {error}"))?;
+    enter_working_dir(cwd).map_err(|error| format!("change to the working directory {cwd}: {error}"))?;
     let env = environment(spec, program, &user, hostname);
     restore_signals()?;
     let profile = drop_rights(security, &user)?;
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).map_err(|error| format!("set the death signal: {error}"))?;
-    // SAFETY: close_range only marks descriptors; 0, 1 and 2 stay.
-    sys::check(unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) })
-        .map_err(|error| format!("mark descriptors: {error}"))?;
+    // Close-on-exec is too late: the program or its interpreter could be named as /proc/self/fd/N.
+    // SAFETY: only `execve` or `fail` follows, and they use nothing but the channel.
+    unsafe { sys::close_all_but(3, channel.as_raw_fd()) }.map_err(|error| format!("close descriptors: {error}"))?;
     execute(&program.args, &env, profile)
+}
+
+/// This process still has the host's privileges, so the path must not follow the links in `/proc` to other processes' files.
+fn enter_working_dir(path: &str) -> io::Result<()> {
+    let root = fs::File::open("/")?;
+    let dir = sys::make_in_root(root.as_raw_fd(), Path::new(path), sys::Make::Dir)?;
+    Ok(nix::unistd::fchdir(&dir)?)
 }
 
 /// Gives the filter that is still to be installed.
@@ -156,7 +162,6 @@ fn environment(
     user: &identity::User,
     hostname: &str,
 ) -> Vec<(String, String)> {
-    let mut env: Vec<(String, String)> = Vec::new();
     let path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     let mut defaults = vec![("PATH", path), ("HOME", user.home.as_str())];
     if !hostname.is_empty() {
@@ -166,13 +171,7 @@ fn environment(
         defaults.push(("TERM", "xterm"));
     }
     let defaults = defaults.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
-    for (name, value) in defaults.chain(spec.env.iter().cloned()).chain(program.env.iter().cloned()) {
-        match env.iter_mut().find(|(have, _)| *have == name) {
-            Some(entry) => entry.1 = value,
-            None => env.push((name, value)),
-        }
-    }
-    env
+    merge_env(defaults.chain(spec.env.iter().cloned()).chain(program.env.iter().cloned()))
 }
 
 /// So that a program of another user can open `/dev/stdout`, as images that log there do.
@@ -195,21 +194,32 @@ fn onto(fd: RawFd, target: RawFd) -> Result<(), String> {
         .map_err(|error| format!("set descriptor {target}: {error}"))
 }
 
+/// A volume may have replaced `/dev`, so the master is verified and the slave is opened from it, not by path.
+fn open_terminal() -> io::Result<(OwnedFd, OwnedFd)> {
+    use nix::fcntl::OFlag;
+    let root = fs::File::open("/")?;
+    let open = |flags| {
+        let fd = sys::open_in_root(root.as_raw_fd(), Path::new("/dev/ptmx"), flags)?;
+        match sys::is_char_device(&fd, 5, 2)? {
+            true => Ok(fd),
+            false => Err(io::Error::other("/dev/ptmx is not the terminal multiplexer")),
+        }
+    };
+    let flags = OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
+    // Opening another device can have effects by itself.
+    let master = open(OFlag::O_PATH).and_then(|_| open(flags))?;
+    let unlock: libc::c_int = 0;
+    // SAFETY: the int outlives the call.
+    sys::check(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &unlock) }.into())?;
+    // SAFETY: the argument is plain flags.
+    let slave = sys::check(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags.bits()) }.into())?;
+    // SAFETY: the descriptor is new and ours.
+    Ok((master, unsafe { OwnedFd::from_raw_fd(slave as RawFd) }))
+}
+
 /// Opens a terminal of the container's own devpts, hands its master to the parent and makes it the controlling one.
 fn terminal(user: &identity::User, window: Option<(u16, u16)>, channel: &OwnedFd) -> Result<(), String> {
-    use nix::fcntl::OFlag;
-    let fail = |error: nix::Error| format!("open a terminal: {error}");
-    let flags = OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
-    let master = nix::fcntl::open("/dev/ptmx", flags, nix::sys::stat::Mode::empty()).map_err(fail)?;
-    let (mut number, unlock): (libc::c_uint, libc::c_int) = (0, 0);
-    // SAFETY: both ioctls take a pointer to an int that outlives the call.
-    let result = unsafe {
-        libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &unlock)
-            | libc::ioctl(master.as_raw_fd(), libc::TIOCGPTN, &mut number)
-    };
-    sys::check(result as libc::c_long).map_err(|error| format!("unlock a terminal: {error}"))?;
-    let slave =
-        nix::fcntl::open(format!("/dev/pts/{number}").as_str(), flags, nix::sys::stat::Mode::empty()).map_err(fail)?;
+    let (master, slave) = open_terminal().map_err(|error| format!("open a terminal: {error}"))?;
     if let Some((columns, rows)) = window {
         let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
         // SAFETY: the size outlives the call and has the type that TIOCSWINSZ takes.

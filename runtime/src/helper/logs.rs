@@ -54,7 +54,7 @@ impl Log {
             let (take, skip, tag) = match rest.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n') {
                 Some(at) => (at, at + 1, 'F'),
                 None if rest.len() >= LINE_BYTES_MAX => (LINE_BYTES_MAX, LINE_BYTES_MAX, 'P'),
-                None if end => (rest.len(), rest.len(), 'F'),
+                None if end => (rest.len(), rest.len(), 'P'),
                 None => break,
             };
             write!(out, "{time} {} {tag} ", stream.word())?;
@@ -140,12 +140,12 @@ mod tests {
             let text = fs::read_to_string(path).unwrap();
             text.lines().map(|line| line.split_once(' ').unwrap().1.to_owned()).collect()
         };
-        assert_eq!(lines(&path), ["stdout F one", "stdout F two", "stderr F thr"]);
+        assert_eq!(lines(&path), ["stdout F one", "stdout F two", "stderr P thr"]);
         let mut long = vec![b'x'; LINE_BYTES_MAX + 1];
         log.drain(Stream::Stdout, &mut long, true).unwrap();
         assert_eq!(lines(&dir.join("0.log.1")).len(), 3);
         let parts: Vec<String> = lines(&path).iter().map(|line| line.chars().take(9).collect()).collect();
-        assert_eq!(parts, ["stdout P ", "stdout F "]);
+        assert_eq!(parts, ["stdout P ", "stdout P "]);
         log.drain(Stream::Stdout, &mut b"again\n".to_vec(), false).unwrap();
         assert!(!dir.join("0.log.2").exists());
         fs::remove_dir_all(dir).unwrap();

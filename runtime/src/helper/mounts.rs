@@ -10,9 +10,10 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 
-use nix::fcntl::OFlag;
+use nix::fcntl::{AtFlags, OFlag};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns};
+use nix::sys::stat::{Mode, fchmod, fstat, fstatat};
 
 use super::sandbox::Sandbox;
 use super::users::{Users, as_root_of};
@@ -31,7 +32,7 @@ const LINKS: [(&str, &str); 5] = [
     ("pts/ptmx", "/dev/ptmx"),
 ];
 /// Kernel interfaces that tell or change too much of the host; the list is Docker's.
-const MASKED: [&str; 11] = [
+const MASKED: [&str; 12] = [
     "/proc/acpi",
     "/proc/asound",
     "/proc/interrupts",
@@ -41,6 +42,7 @@ const MASKED: [&str; 11] = [
     "/proc/sched_debug",
     "/proc/scsi",
     "/proc/timer_list",
+    "/proc/timer_stats",
     "/sys/firmware",
     "/sys/devices/virtual/powercap",
 ];
@@ -72,6 +74,8 @@ pub fn enter_root(
     }
     overlay(request, &root_path, nodev)?;
     let root = Root::open(&root_path)?;
+    root.check_kernel_mount_points()?;
+    as_root_of(users, || request.image_volumes.iter().try_for_each(|path| root.keep_writable(path)))?;
     as_root_of(users, || kernel(&root, request, pod, pod_dir, nodev, users))?;
     // A privileged container has the host's own `/dev`, in which nothing is to be made.
     let has_it = |target: &str| security.privileged && target.starts_with("/dev/");
@@ -200,23 +204,23 @@ fn cgroups(root: &Root, cgroup: &Cgroup, writable: bool) -> Result<(), String> {
         return Ok(());
     }
     // What holds the groups' places is no place for files: it has no limit, and would be one also where the root file system is read-only.
-    let Some((places, _)) = root.find("/sys/fs/cgroup") else { return Ok(()) };
+    let places = root.target("/sys/fs/cgroup", Make::Dir)?;
     sys::mount_setattr(&places, libc::MOUNT_ATTR_RDONLY, 0, false)
         .map_err(|error| format!("make /sys/fs/cgroup read-only: {error}"))
 }
 
+/// Applies masks and read-only paths by descriptor. Only a path that this kernel does not have is skipped.
 fn protect(root: &Root) -> Result<(), String> {
+    let proc = root.find("/proc")?;
+    if !proc.is_some_and(|proc| sys::is_proc(&proc).unwrap_or(false)) {
+        return Err("protect /proc: it is not the proc file system".into());
+    }
     for path in MASKED {
-        let Some((_, dir)) = root.find(path) else { continue };
-        if dir {
-            let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC | MsFlags::MS_NODEV;
-            root.filesystem("tmpfs", path, flags, "size=0,nr_inodes=1")?;
-        } else {
-            root.bind(Path::new("/dev/null"), path, Make::File, 0)?;
-        }
+        let Some(target) = root.find(path)? else { continue };
+        mask(&target, Path::new("/dev/null")).map_err(|error| format!("mask {path}: {error}"))?;
     }
     for path in READ_ONLY {
-        let Some((fd, _)) = root.find(path) else { continue };
+        let Some(fd) = root.find(path)? else { continue };
         let protect = || {
             let tree = sys::clone_tree(&fd)?;
             sys::mount_setattr(&tree, libc::MOUNT_ATTR_RDONLY, 0, true)?;
@@ -225,6 +229,20 @@ fn protect(root: &Root) -> Result<(), String> {
         protect().map_err(|error| format!("protect {path}: {error}"))?;
     }
     Ok(())
+}
+
+/// Covers a directory with an empty read-only file system, and a file with the null device at `null`.
+fn mask(target: &OwnedFd, null: &Path) -> io::Result<()> {
+    if is_dir(target) == Some(true) {
+        let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC | MsFlags::MS_NODEV;
+        let target = sys::fd_path(target);
+        return Ok(mount(Some("tmpfs"), target.as_str(), Some("tmpfs"), flags, Some("size=0,nr_inodes=1"))?);
+    }
+    let null = open(null)?;
+    if !sys::is_char_device(&null, 1, 3)? {
+        return Err(io::Error::other("the host's /dev/null is not the null device; recreate it"));
+    }
+    sys::attach_tree(&sys::clone_tree(&null)?, target)
 }
 
 /// The new root before it is one.
@@ -244,11 +262,12 @@ impl Root {
             .map_err(|error| format!("make the mount point {path}: {error}"))
     }
 
-    /// An existing path, and whether it is a directory.
-    fn find(&self, path: &str) -> Option<(OwnedFd, bool)> {
-        let fd = sys::open_in_root(self.fd.as_raw_fd(), Path::new(path), OFlag::O_PATH).ok()?;
-        let dir = is_dir(&fd)?;
-        Some((fd, dir))
+    /// None if the path does not exist.
+    fn find(&self, path: &str) -> Result<Option<OwnedFd>, String> {
+        match sys::open_in_root(self.fd.as_raw_fd(), Path::new(path), OFlag::O_PATH) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            found => found.map(Some).map_err(|error| format!("open {path}: {error}")),
+        }
     }
 
     fn filesystem(&self, kind: &str, path: &str, flags: MsFlags, options: &str) -> Result<(), String> {
@@ -265,7 +284,47 @@ impl Root {
         if attributes != 0 {
             sys::mount_setattr(&tree, attributes, 0, false).map_err(fail)?;
         }
-        sys::attach_tree(&tree, &self.target(path, make)?).map_err(fail)
+        self.attach(&tree, &self.target(path, make)?).map_err(fail)
+    }
+
+    /// Attaches a tree, unless that would replace the root or a part of `/proc`.
+    fn attach(&self, tree: &OwnedFd, target: &OwnedFd) -> io::Result<()> {
+        if sys::is_proc(target)? {
+            return Err(io::Error::other("the mount point is in /proc; choose another path"));
+        }
+        if self.is_root(target)? {
+            return Err(io::Error::other("the mount point is the container's root; choose a path below it"));
+        }
+        sys::attach_tree(tree, target)
+    }
+
+    fn is_root(&self, target: &OwnedFd) -> io::Result<bool> {
+        let (root, target) = (fstat(&self.fd)?, fstat(target)?);
+        Ok((root.st_dev, root.st_ino) == (target.st_dev, target.st_ino))
+    }
+
+    /// Through a link, an image could move a kernel file system away from the paths that get masked.
+    fn check_kernel_mount_points(&self) -> Result<(), String> {
+        for name in ["proc", "sys", "dev"] {
+            match fstatat(&self.fd, name, AtFlags::AT_SYMLINK_NOFOLLOW) {
+                Ok(stat) if stat.st_mode & libc::S_IFMT != libc::S_IFDIR => {
+                    return Err(format!("/{name} in the image is not a directory; rebuild the image without it"));
+                }
+                Ok(_) | Err(nix::Error::ENOENT) => {}
+                Err(error) => return Err(format!("inspect /{name} in the image: {error}")),
+            }
+        }
+        Ok(())
+    }
+
+    /// Binds a `VOLUME` of the image onto itself, so that it stays writable when the root becomes read-only.
+    fn keep_writable(&self, path: &str) -> Result<(), String> {
+        let target = self.target(path, Make::Dir)?;
+        let bind = || match self.is_root(&target)? {
+            true => Ok(()),
+            false => sys::attach_tree(&sys::clone_mount(&target)?, &target),
+        };
+        bind().map_err(|error| format!("mount the image's volume {path}: {error}"))
     }
 
     fn link(&self, target: &str, path: &str) -> Result<(), String> {
@@ -282,11 +341,7 @@ impl Root {
             users.shift(&tree).map_err(fail)?;
         }
         let target = as_root_of(users, || self.target(&volume.target, make))?;
-        // Files of the kernel are not for images or neighbours to replace: what masks and protects them goes by name.
-        if sys::is_proc(&target).map_err(fail)? {
-            return Err(format!("the volume for {} cannot be mounted: its place is in /proc", volume.target));
-        }
-        sys::attach_tree(&tree, &target).map_err(fail)
+        self.attach(&tree, &target).map_err(fail)
     }
 }
 
@@ -317,7 +372,10 @@ fn tree(volume: &Mount, peers: &OwnedFd) -> io::Result<(OwnedFd, Make)> {
 fn copy(volume: &Mount) -> io::Result<(OwnedFd, Make)> {
     let mut source = open(&volume.source)?;
     if !volume.sub_path.is_empty() {
-        source = sys::make_in_root(source.as_raw_fd(), Path::new(&volume.sub_path), Make::Dir)?;
+        // As with a kubelet, new directories get the mode of the volume's root, so the same users can write to them.
+        let mode = Mode::from_bits_truncate(fstat(&source)?.st_mode);
+        let inherit = |dir: &OwnedFd| Ok(fchmod(dir, mode)?);
+        source = sys::make_dirs_in_root(source.as_raw_fd(), Path::new(&volume.sub_path), &inherit)?;
     }
     let make = if is_dir(&source).unwrap_or(true) { Make::Dir } else { Make::File };
     Ok((sys::clone_tree(&source)?, make))
@@ -389,5 +447,12 @@ mod tests {
         let result = std::thread::spawn(work).join();
         fs::remove_dir_all(dir).unwrap();
         assert!(result.is_ok());
+    }
+
+    #[test]
+    fn a_mask_must_be_the_null_device() {
+        let target = open(Path::new("/proc/version")).unwrap();
+        let error = mask(&target, Path::new("/dev/zero")).unwrap_err();
+        assert!(error.to_string().contains("not the null device"), "{error}");
     }
 }

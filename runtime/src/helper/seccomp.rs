@@ -3,11 +3,11 @@
 //! One short filter, since the kernel compiles it at each start. What the kernel did not have when this was written
 //! answers "not implemented" (so that libraries fall back, and nothing new is open by accident); what reaches beyond the
 //! container answers "not permitted" unless a capability that was granted speaks for it; `clone3` answers "not
-//! implemented", because its flags are in memory where no filter can see them. In the spirit of Docker's profile.
+//! implemented", because its flags are in memory where no filter can see them. It allows what containerd's default profile allows.
 
 use caps::{Capability, CapsHashSet};
 
-use crate::profile::SeccompProfile;
+use crate::profile::{Denial, SeccompProfile};
 
 /// Flags of `clone` that make namespaces.
 const NAMESPACES: libc::c_int = libc::CLONE_NEWNS
@@ -18,72 +18,49 @@ const NAMESPACES: libc::c_int = libc::CLONE_NEWNS
     | libc::CLONE_NEWNET
     | libc::CLONE_NEWCGROUP;
 
-/// What is refused, by the capability that opens it; nothing opens what has none.
-const REFUSED: &[(Option<Capability>, &[i64])] = &[
+/// Calls that are denied unless the container has one of the capabilities.
+const RESTRICTED: &[(&[Capability], &str)] = &[
     (
-        Some(Capability::CAP_SYS_ADMIN),
-        &[
-            libc::SYS_mount,
-            libc::SYS_umount2,
-            libc::SYS_pivot_root,
-            libc::SYS_setns,
-            libc::SYS_unshare,
-            libc::SYS_bpf,
-            libc::SYS_perf_event_open,
-            libc::SYS_fanotify_init,
-            libc::SYS_lookup_dcookie,
-            libc::SYS_quotactl,
-            libc::SYS_quotactl_fd,
-            libc::SYS_sethostname,
-            libc::SYS_setdomainname,
-            libc::SYS_fsopen,
-            libc::SYS_fsconfig,
-            libc::SYS_fsmount,
-            libc::SYS_fspick,
-            libc::SYS_open_tree,
-            libc::SYS_move_mount,
-            libc::SYS_mount_setattr,
-            libc::SYS_swapon,
-            libc::SYS_swapoff,
-        ],
+        &[Capability::CAP_SYS_ADMIN],
+        "mount umount umount2 pivot_root setns unshare fanotify_init lookup_dcookie quotactl quotactl_fd \
+         sethostname setdomainname fsopen fsconfig fsmount fspick open_tree open_tree_attr move_mount \
+         mount_setattr swapon swapoff",
     ),
-    (Some(Capability::CAP_SYS_BOOT), &[libc::SYS_reboot]),
-    (Some(Capability::CAP_SYS_MODULE), &[libc::SYS_init_module, libc::SYS_finit_module, libc::SYS_delete_module]),
-    (Some(Capability::CAP_SYS_PACCT), &[libc::SYS_acct]),
+    (&[Capability::CAP_SYS_ADMIN, Capability::CAP_BPF], "bpf"),
+    (&[Capability::CAP_SYS_ADMIN, Capability::CAP_PERFMON], "perf_event_open"),
+    (&[Capability::CAP_SYS_ADMIN, Capability::CAP_SYSLOG], "syslog"),
+    (&[Capability::CAP_SYS_BOOT], "reboot"),
+    (&[Capability::CAP_SYS_MODULE], "init_module finit_module delete_module"),
+    (&[Capability::CAP_SYS_PACCT], "acct"),
+    (&[Capability::CAP_SYS_PTRACE], "kcmp pidfd_getfd process_madvise"),
+    (&[Capability::CAP_SYS_RAWIO], "iopl ioperm"),
+    (&[Capability::CAP_SYS_TIME], "settimeofday stime clock_settime clock_settime64"),
+    (&[Capability::CAP_SYS_TTY_CONFIG], "vhangup"),
+    (&[Capability::CAP_DAC_READ_SEARCH], "open_by_handle_at"),
+    (&[Capability::CAP_SYS_NICE], "move_pages migrate_pages mbind set_mempolicy set_mempolicy_home_node"),
     (
-        Some(Capability::CAP_SYS_TIME),
-        &[libc::SYS_settimeofday, libc::SYS_clock_settime, libc::SYS_clock_adjtime, libc::SYS_adjtimex],
+        &[],
+        "kexec_load kexec_file_load userfaultfd add_key request_key keyctl io_uring_setup io_uring_enter \
+         io_uring_register nfsservctl uselib ustat sysfs _sysctl vm86 vm86old bdflush pciconfig_iobase \
+         pciconfig_read pciconfig_write",
     ),
-    (Some(Capability::CAP_SYSLOG), &[libc::SYS_syslog]),
-    (Some(Capability::CAP_SYS_TTY_CONFIG), &[libc::SYS_vhangup]),
-    (Some(Capability::CAP_DAC_READ_SEARCH), &[libc::SYS_open_by_handle_at]),
-    (Some(Capability::CAP_SYS_NICE), &[libc::SYS_move_pages, libc::SYS_mbind, libc::SYS_set_mempolicy]),
-    (
-        None,
-        &[
-            libc::SYS_kexec_load,
-            libc::SYS_userfaultfd,
-            libc::SYS_add_key,
-            libc::SYS_request_key,
-            libc::SYS_keyctl,
-            libc::SYS_io_uring_setup,
-            libc::SYS_io_uring_enter,
-            libc::SYS_io_uring_register,
-            libc::SYS_nfsservctl,
-        ],
-    ),
-    #[cfg(target_arch = "x86_64")]
-    (Some(Capability::CAP_SYS_RAWIO), &[libc::SYS_iopl, libc::SYS_ioperm]),
-    #[cfg(target_arch = "x86_64")]
-    (None, &[libc::SYS_kexec_file_load, libc::SYS_uselib, libc::SYS_ustat, libc::SYS_sysfs, libc::SYS__sysctl]),
 ];
+
+/// `AF_ALG` exposes the kernel's crypto code, and `AF_VSOCK` is not confined to a network namespace.
+const DENIED_SOCKETS: &[u32] = &[libc::AF_ALG as u32, libc::AF_VSOCK as u32];
+/// `PER_LINUX` and `PER_LINUX32`, each also with `UNAME26`, and the query.
+const PERSONALITIES: &[u32] = &[0, 8, 0x2_0000, 0x2_0008, u32::MAX];
 
 /// Installs the filter for a process that keeps these capabilities in the calling thread, for good. Needs no_new_privs or CAP_SYS_ADMIN (seccomp(2)).
 pub fn apply(keeps: &CapsHashSet) -> Result<(), String> {
-    let closed = REFUSED.iter().filter(|(opens, _)| !opens.is_some_and(|cap| keeps.contains(&cap)));
-    let refused = closed.flat_map(|(_, calls)| *calls).map(|call| (*call, libc::EPERM));
-    let flags = if keeps.contains(&Capability::CAP_SYS_ADMIN) { 0 } else { NAMESPACES };
-    let filter = SeccompProfile::refusing(refused.chain([(libc::SYS_clone3, libc::ENOSYS)]), flags)?;
+    let closed = RESTRICTED.iter().filter(|(opens, _)| !opens.iter().any(|cap| keeps.contains(cap)));
+    let names = closed.flat_map(|(_, names)| names.split_whitespace());
+    let mut denials: Vec<_> = names.map(|name| (name, Denial::Always(libc::EPERM))).collect();
+    denials.extend([("socket", Denial::OneOf(DENIED_SOCKETS)), ("personality", Denial::NoneOf(PERSONALITIES))]);
+    if !keeps.contains(&Capability::CAP_SYS_ADMIN) {
+        denials.extend([("clone", Denial::AnyBitOf(NAMESPACES as u32)), ("clone3", Denial::Always(libc::ENOSYS))]);
+    }
+    let filter = SeccompProfile::denying(&denials)?;
     let installed = match filter.install() {
         // Only where it must be: no_new_privs takes sudo and ping from every image.
         Err(error) if error.raw_os_error() == Some(libc::EACCES) => {
@@ -116,11 +93,33 @@ mod tests {
         check(&[], libc::SYS_unshare, 1, EPERM);
         check(admin, libc::SYS_unshare, 1, EINVAL);
         check(admin, libc::SYS_keyctl, -1, EPERM);
-        check(admin, libc::SYS_clone3, 0, ENOSYS);
+        check(&[], libc::SYS_clone3, 0, ENOSYS);
+        check(admin, libc::SYS_clone3, 0, EINVAL);
+        check(&[], libc::SYS_perf_event_open, 0, EPERM);
+        check(&[], libc::SYS_adjtimex, 0, libc::EFAULT);
+        check(&[], libc::SYS_socket, libc::AF_VSOCK, EPERM);
+        check(&[], libc::SYS_socket, libc::AF_ALG, EPERM);
+        check(&[], libc::SYS_socket, -1, libc::EAFNOSUPPORT);
+        check(&[], libc::SYS_personality, libc::ADDR_NO_RANDOMIZE, EPERM);
+        check(&[Capability::CAP_SYS_PTRACE], libc::SYS_pidfd_getfd, -1, libc::EBADF);
         check(&[], libc::SYS_clone, libc::CLONE_THREAD, EINVAL);
         for flag in [libc::CLONE_NEWUSER, libc::CLONE_NEWNET, libc::CLONE_NEWNS] {
             check(&[], libc::SYS_clone, libc::CLONE_THREAD | flag, EPERM);
             check(admin, libc::SYS_clone, libc::CLONE_THREAD | flag, EINVAL);
+        }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn bpf_and_perfmon_open_their_calls() {
+        for (cap, call) in [(Capability::CAP_BPF, libc::SYS_bpf), (Capability::CAP_PERFMON, libc::SYS_perf_event_open)]
+        {
+            let answer = std::thread::spawn(move || {
+                apply(&[cap].into()).unwrap();
+                // SAFETY: the kernel rejects the invalid first argument.
+                crate::sys::check(unsafe { libc::syscall(call, -1_i64, 0_i64, 0_i64, 0_i64, 0_i64) })
+            });
+            assert_ne!(answer.join().unwrap().unwrap_err().raw_os_error(), Some(EPERM), "{cap}");
         }
     }
 }

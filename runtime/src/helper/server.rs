@@ -82,7 +82,7 @@ impl Server {
         let signals = SignalFd::with_flags(&set, flags).context(|| "open a signal descriptor".into())?;
         let lease = Lease::new(config.cgroup.clone()).context(|| "open a timer".into())?;
         let pause = match config.spec.share_process_namespace && !config.spec.host_pid {
-            true => Some(pause().context(|| "start the pod's first process".into())?),
+            true => Some(pause(dir).context(|| "start the pod's first process".into())?),
             false => None,
         };
         let listener = wire::listen(dir).context(on("listen in", dir))?;

@@ -36,6 +36,16 @@ impl Drop for Scratch {
     }
 }
 
+/// Writes a layer's tar with gzip. The header has no time stamp, so the same files give the same blob.
+fn compress(file: fs::File, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<LayerRecord> {
+    let gzip = flate2::write::GzEncoder::new(Hashing::new(file), flate2::Compression::fast());
+    let mut tar = Hashing::new(io::BufWriter::with_capacity(1 << 18, gzip));
+    write(&mut tar)?;
+    let (buffer, diff_id, _) = tar.finish();
+    let (_, blob, _) = buffer.into_inner().map_err(io::IntoInnerError::into_error)?.finish()?.finish();
+    Ok(LayerRecord { diff_id, blob })
+}
+
 impl ImageStore {
     /// An empty directory to work in.
     pub fn scratch(&self) -> Result<Scratch> {
@@ -96,16 +106,13 @@ impl ImageStore {
         let temporary = self.temporary();
         let what = || "write a layer".to_owned();
         let file = fs::File::create(&temporary).context(on("write", &temporary))?;
-        let mut hashing = Hashing::new(io::BufWriter::with_capacity(1 << 18, file));
-        let written = write(&mut hashing).and_then(|()| hashing.flush());
+        let written = compress(file, write);
         if written.is_err() {
             let _ = fs::remove_file(&temporary);
         }
-        written.context(what)?;
-        let (_, digest, _) = hashing.finish();
-        let blob = self.blob_path(&digest);
+        let layer = written.context(what)?;
+        let blob = self.blob_path(&layer.blob);
         fs::rename(&temporary, &blob).context(on("store", &blob))?;
-        let layer = LayerRecord { diff_id: digest.clone(), blob: digest };
         let place = self.layers_dir().join(layer.dir_name());
         // Somebody else may have made the same.
         match fs::rename(dir, &place) {

@@ -28,9 +28,19 @@ struct Entry {
     auth: String,
     username: String,
     password: String,
+    identitytoken: String,
 }
 
+/// Docker's user name for a password that is an OAuth refresh token.
+pub(super) const IDENTITY_TOKEN: &str = "<token>";
+
 impl Credentials {
+    /// A Docker configuration that holds only these credentials, for one image's registry.
+    pub fn to_docker_config(&self, image: &ImageName) -> Vec<u8> {
+        let entry = serde_json::json!({"username": self.username, "password": self.password});
+        serde_json::json!({"auths": {&image.registry: entry}}).to_string().into_bytes()
+    }
+
     /// The best match for an image in a Docker configuration: the content of a `kubernetes.io/dockerconfigjson` secret
     /// (`{"auths": {...}}`) or of the older `dockercfg` form (the inner object alone).
     pub fn from_docker_config(text: &[u8], image: &ImageName) -> Option<Credentials> {
@@ -62,6 +72,9 @@ impl Credentials {
 
 impl Entry {
     fn credentials(self) -> Option<Credentials> {
+        if !self.identitytoken.is_empty() {
+            return Some(Credentials { username: IDENTITY_TOKEN.into(), password: self.identitytoken });
+        }
         if !self.username.is_empty() {
             return Some(Credentials { username: self.username, password: self.password });
         }
@@ -95,7 +108,8 @@ mod tests {
     fn docker_configurations() {
         let config =
             br#"{"auths":{"https://index.docker.io/v1/":{"auth":"aHViOnB3"},"quay.io":{"username":"q","password":"1"},
-            "quay.io/team":{"username":"t","password":"2"},"*.example.com":{"username":"e","password":"3"}}}"#;
+            "quay.io/team":{"username":"t","password":"2"},"*.example.com":{"username":"e","password":"3"},
+            "azure.example":{"auth":"MDAwMDo=","identitytoken":"r"}}}"#;
         let check = |image: &str, expect: Option<&str>| {
             let name = ImageName::parse(image).unwrap();
             let got = Credentials::from_docker_config(config, &name)
@@ -107,6 +121,7 @@ mod tests {
         check("quay.io/team/b", Some("t:2"));
         check("quay.io/teams/b", Some("q:1"));
         check("registry.example.com/x", Some("e:3"));
+        check("azure.example/x", Some("<token>:r"));
         check("ghcr.io/x/y", None);
     }
 }

@@ -3,15 +3,21 @@
 //!
 //! Source: OCI Distribution Specification, "Pull" and "Push"; Distribution's "Token Authentication Specification".
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::TryStreamExt as _;
+use http_body_util::StreamBody;
+use hyper::body::Frame;
 use reqwest::header::{
     ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION, RANGE, RETRY_AFTER, WWW_AUTHENTICATE,
 };
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Notify};
+use tokio_util::io::ReaderStream;
 
-use super::credentials::Credentials;
+use super::credentials::{Credentials, IDENTITY_TOKEN};
+use super::digest::Digest;
 use super::hosts::Endpoint;
 use super::reach::Reach;
 use super::tls::trusting;
@@ -22,17 +28,25 @@ const ERROR_BYTES_MAX: usize = 16 << 10;
 /// Bytes of a token and what surrounds it.
 const TOKEN_BYTES_MAX: usize = 256 << 10;
 const CONNECT_MAX: Duration = Duration::from_secs(10);
-/// How long a registry may be silent.
+/// How long a request may wait for its response without any upload progress.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 /// How long it may take over a manifest, a token or an error, byte by byte.
 const TEXT_MAX: Duration = Duration::from_secs(120);
+const FORM: &str = "application/x-www-form-urlencoded";
 const REDIRECTS_MAX: usize = 10;
+/// Retries of a request that was rate-limited, and the longest `Retry-After` that is waited for.
+const RETRIES_MAX: usize = 3;
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
+/// Bytes of a blob that are read and sent at once.
+const PIECE_BYTES: usize = 64 << 10;
 
 /// Why a registry did not give something.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
     #[error("asking the registry failed")]
     Transport(#[source] reqwest::Error),
+    #[error("the registry has not responded for {} s; check the network, and try again", SILENT_MAX.as_secs())]
+    Stalled,
     /// What it said, with the status that it said it by.
     #[error("the registry answers {0}: {1}")]
     Refused(StatusCode, String),
@@ -87,6 +101,8 @@ pub struct Repository {
     authorization: Mutex<Option<HeaderValue>>,
     /// What tokens are asked for: `pull` or `pull,push`.
     actions: &'static str,
+    /// Notified for each piece of a blob that is sent.
+    progress: Arc<Notify>,
 }
 
 impl Repository {
@@ -102,13 +118,21 @@ impl Repository {
             .redirect(reqwest::redirect::Policy::none())
             .dns_resolver(reach.clone())
             .connect_timeout(CONNECT_MAX)
-            .read_timeout(SILENT_MAX)
             .user_agent(concat!("skiff/", env!("CARGO_PKG_VERSION")));
         if !at.authorities.is_empty() {
             client = client.tls_backend_preconfigured(trusting(&at.authorities)?);
         }
         let (client, repository, authorization) = (client.build()?, at.repository.clone(), Mutex::default());
-        Ok(Repository { client, reach, base, repository, credentials, authorization, actions: "pull" })
+        Ok(Repository {
+            client,
+            reach,
+            base,
+            repository,
+            credentials,
+            authorization,
+            actions: "pull",
+            progress: Arc::default(),
+        })
     }
 
     /// The same, to be written to.
@@ -119,6 +143,18 @@ impl Repository {
     /// Whether what it gives may be for somebody's eyes only.
     pub fn has_password(&self) -> bool {
         self.credentials.is_some()
+    }
+
+    /// The credentials that it was given, if any.
+    pub fn credentials(&self) -> &[Credentials] {
+        self.credentials.as_slice()
+    }
+
+    /// The digest of a manifest by a HEAD request; none if the registry does not report it.
+    pub async fn manifest_digest(&self, reference: &str, accepted: &[&str]) -> Option<Digest> {
+        let url = self.url(&format!("manifests/{reference}"));
+        let response = self.ask(|| self.client.head(&url).header(ACCEPT, accepted.join(", "))).await.ok()?;
+        Digest::parse(response.headers().get("docker-content-digest")?.to_str().ok()?).ok()
     }
 
     /// Signs in, where the registry wants that.
@@ -151,7 +187,11 @@ impl Repository {
     }
 
     /// Sends a blob of `length` bytes, in one part.
-    pub async fn push_blob(&self, digest: &str, length: u64, body: reqwest::Body) -> Result<(), Fault> {
+    pub async fn push_blob(&self, digest: &str, length: u64, file: std::fs::File) -> Result<(), Fault> {
+        let progress = self.progress.clone();
+        let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(file), PIECE_BYTES);
+        let pieces = pieces.inspect_ok(move |_| progress.notify_one()).map_ok(Frame::data);
+        let body = reqwest::Body::wrap(StreamBody::new(pieces));
         let begun = self.ask(|| self.client.post(self.url("blobs/uploads/")).header(CONTENT_LENGTH, 0)).await?;
         let part = self.client.patch(place(&begun)?).header(CONTENT_TYPE, "application/octet-stream");
         let sent = self.send(self.signed(part.header(CONTENT_LENGTH, length).body(body), &begun).await).await?;
@@ -191,15 +231,17 @@ impl Repository {
             if let Some(why) = self.reach.refusal(request.url()) {
                 return Err(misled(request.url(), why));
             }
-            if request.headers().contains_key(AUTHORIZATION)
+            // A form carries a refresh token, which a redirect must not pass on.
+            let is_form = request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == FORM);
+            if (is_form || request.headers().contains_key(AUTHORIZATION))
                 && (self.base.scheme(), request.url().scheme()) == ("https", "http")
             {
                 return Err(misled(request.url(), "the password would go there without TLS"));
             }
             let again = request.try_clone();
-            let response = self.client.execute(request).await?;
+            let response = unless_stalled(self.client.execute(request), &self.progress).await??;
             let leads_on = response.status().is_redirection() && response.headers().contains_key(LOCATION);
-            let Some(again) = again.filter(|_| leads_on) else { return Ok(response) };
+            let Some(again) = again.filter(|_| leads_on && !is_form) else { return Ok(response) };
             request = again;
             *request.url_mut() = place(&response)?;
             if request.url().origin() != response.url().origin() {
@@ -221,6 +263,11 @@ impl Repository {
         let mut response = ask().await?;
         if response.status() == StatusCode::UNAUTHORIZED && response.headers().contains_key(WWW_AUTHENTICATE) {
             self.answer_challenge(&response).await?;
+            response = ask().await?;
+        }
+        for _ in 0..RETRIES_MAX {
+            let Some(pause) = retry_after(&response) else { break };
+            tokio::time::sleep(pause).await;
             response = ask().await?;
         }
         accepted(response).await
@@ -247,15 +294,22 @@ impl Repository {
     async fn token(&self, challenge: &Challenge) -> Result<HeaderValue, Fault> {
         let malformed = |why: String| Fault::Malformed("token server", why);
         let mut url = Url::parse(&challenge.realm).map_err(|error| malformed(error.to_string()))?;
+        let endpoint = url.clone();
         url.query_pairs_mut().append_pair("scope", &format!("repository:{}:{}", self.repository, self.actions));
         if !challenge.service.is_empty() {
             url.query_pairs_mut().append_pair("service", &challenge.service);
         }
-        let mut request = self.client.get(url).timeout(TEXT_MAX);
-        if let Some(credentials) = &self.credentials {
-            request = request.header(AUTHORIZATION, basic(credentials)?);
-        }
-        let response = self.send(request).await?;
+        let request = match &self.credentials {
+            Some(credentials) if credentials.username == IDENTITY_TOKEN => {
+                let grant = [("grant_type", "refresh_token"), ("client_id", "skiff")];
+                url.query_pairs_mut().extend_pairs(grant).append_pair("refresh_token", &credentials.password);
+                let form = url.query().unwrap_or_default().to_owned();
+                self.client.post(endpoint).header(CONTENT_TYPE, FORM).body(form)
+            }
+            Some(credentials) => self.client.get(url).header(AUTHORIZATION, basic(credentials)?),
+            None => self.client.get(url),
+        };
+        let response = self.send(request.timeout(TEXT_MAX)).await?;
         if !response.status().is_success() {
             return Err(refusal(response.status(), response).await);
         }
@@ -266,6 +320,26 @@ impl Repository {
         let token = token.ok_or_else(|| Fault::Malformed("token", "there is none in it".into()))?;
         secret(format!("Bearer {token}"))
     }
+}
+
+/// Waits for a response for as long as the request's body makes progress.
+async fn unless_stalled<T>(response: impl Future<Output = T>, progress: &Notify) -> Result<T, Fault> {
+    let stalled = async { while tokio::time::timeout(SILENT_MAX, progress.notified()).await.is_ok() {} };
+    tokio::select! {
+        response = response => Ok(response),
+        () = stalled => Err(Fault::Stalled),
+    }
+}
+
+/// The pause before a rate-limited request is repeated; none if it should fail now.
+fn retry_after(response: &Response) -> Option<Duration> {
+    let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+    let seconds = match response.status() {
+        StatusCode::TOO_MANY_REQUESTS => seconds.unwrap_or(1),
+        StatusCode::SERVICE_UNAVAILABLE => seconds?,
+        _ => return None,
+    };
+    Some(Duration::from_secs(seconds)).filter(|pause| *pause <= RETRY_AFTER_MAX)
 }
 
 async fn accepted(response: Response) -> Result<Response, Fault> {
@@ -376,5 +450,18 @@ mod tests {
         check(r#"Basic realm="r""#, None);
         check("Bearer", None);
         check(r#"Bearer service="s""#, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upload_times_out_only_without_progress() {
+        let progress = Notify::new();
+        let upload = async |pause: Duration| {
+            for _ in 0..10 {
+                tokio::time::sleep(pause).await;
+                progress.notify_one();
+            }
+        };
+        assert!(unless_stalled(upload(SILENT_MAX / 2), &progress).await.is_ok());
+        assert!(matches!(unless_stalled(upload(SILENT_MAX * 3), &progress).await, Err(Fault::Stalled)));
     }
 }

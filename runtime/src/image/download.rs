@@ -127,7 +127,7 @@ fn start(range: Option<&str>, length: Option<u64>, have: u64, size: u64) -> Resu
 /// How long to wait before another connection; none where that cannot help, or has not.
 fn pause(fault: &Fault, fruitless: usize) -> Option<Duration> {
     let may_pass = match fault {
-        Fault::Transport(_) | Fault::Broken(..) => true,
+        Fault::Transport(_) | Fault::Stalled | Fault::Broken(..) => true,
         Fault::Refused(status, _) => status.is_server_error(),
         _ => false,
     };

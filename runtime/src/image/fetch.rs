@@ -26,6 +26,8 @@ const UNPACKS_MAX: usize = 2;
 const BLOB_BYTES_MAX: u64 = 64 << 30;
 /// Of what is only kept; what is run has fewer.
 const LAYERS_MAX: usize = 1000;
+/// Indexes within indexes.
+const NESTING_MAX: usize = 4;
 const ACCEPTED: [&str; 4] = [
     "application/vnd.oci.image.index.v1+json",
     "application/vnd.oci.image.manifest.v1+json",
@@ -52,7 +54,8 @@ impl Fetch<'_> {
         let (text, manifest) = self.chosen(repository).await?;
         let config = configuration(&manifest).map_err(Fault::Unfit)?;
         let id = Digest::parse(&config.digest)?;
-        if !self.store.has_blob(&id) {
+        let mut private = self.store.private_content(self.name, repository.credentials());
+        if !self.store.has_blob(&id) || private.contains(&id) {
             download(self.store, repository, (&id, config.size), &|_| {}).await?;
         }
         let (digest, _) = self.store.put_blob(&text[..], None)?;
@@ -61,7 +64,9 @@ impl Fetch<'_> {
         let mut layers = Layers::new();
         for (number, layer) in manifest.layers.iter().enumerate() {
             let record = records.get(number);
-            if record.is_none_or(|record| !self.store.does_without(record)) {
+            if let Some(record) = record.filter(|record| private.remove(&record.diff_id)) {
+                self.verify(repository, record, layer.size).await?;
+            } else if record.is_none_or(|record| !self.store.does_without(record)) {
                 layers.insert(Digest::parse(&layer.digest)?, (layer.size, record.cloned()));
             }
         }
@@ -69,20 +74,45 @@ impl Fetch<'_> {
         Ok(digest)
     }
 
-    /// The manifest that the name stands for; of several, the one for this machine.
-    async fn chosen(&self, repository: &Repository) -> Result<(Vec<u8>, Manifest), Fault> {
-        let (text, manifest) = self.manifest(repository, self.name.digest.as_ref()).await?;
-        if manifest.manifests.is_empty() {
-            return Ok((text, manifest));
-        }
-        let architecture = self.store.architecture();
-        let chosen = choose_for(&manifest.manifests, architecture).ok_or(Fault::NoVariant(architecture))?;
-        self.manifest(repository, Some(&Digest::parse(&chosen.digest)?)).await
+    /// Downloads and checks a layer that is already here, to prove that the repository has it.
+    async fn verify(&self, repository: &Repository, layer: &LayerRecord, size: u64) -> Result<(), Fault> {
+        download(self.store, repository, (&layer.blob, size), &|_| {}).await?;
+        let (store, layer) = (self.store.clone(), layer.clone());
+        Ok(blocking(move || store.unpack_blob(store.open_blob(&layer.blob)?, &layer, Audience::ThisNode).map(drop))
+            .await?)
     }
 
-    async fn manifest(&self, repository: &Repository, digest: Option<&Digest>) -> Result<(Vec<u8>, Manifest), Fault> {
+    /// The manifest that the name stands for; of several, the one for this machine.
+    async fn chosen(&self, repository: &Repository) -> Result<(Vec<u8>, Manifest), Fault> {
+        let architecture = self.store.architecture();
+        let mut digest = self.name.digest.clone();
+        let is_cached = self.store.resolve(&self.name.to_string()).is_some();
+        for _ in 0..=NESTING_MAX {
+            let (text, manifest) = self.manifest(repository, digest.as_ref(), is_cached).await?;
+            if manifest.manifests.is_empty() {
+                return Ok((text, manifest));
+            }
+            let chosen = choose_for(&manifest.manifests, architecture).ok_or(Fault::NoVariant(architecture))?;
+            digest = Some(Digest::parse(&chosen.digest)?);
+            // Kept until the next garbage collection, so that the next pull needs only HEAD requests.
+            self.store.put_blob(&text[..], None)?;
+        }
+        Err(Fault::Unfit(format!("indexes nested more than {NESTING_MAX} deep")))
+    }
+
+    /// `is_cached`: a HEAD request goes first, because only GET requests count against Docker Hub's quota.
+    async fn manifest(
+        &self,
+        repository: &Repository,
+        digest: Option<&Digest>,
+        is_cached: bool,
+    ) -> Result<(Vec<u8>, Manifest), Fault> {
         let reference = digest.map(Digest::as_str).or(self.name.tag.as_deref()).unwrap_or("latest");
-        let text = repository.manifest(reference, &ACCEPTED, DOCUMENT_BYTES_MAX as usize).await?;
+        let current = if is_cached { repository.manifest_digest(reference, &ACCEPTED).await } else { None };
+        let text = match current.and_then(|digest| self.store.document_text(&digest).ok()) {
+            Some(text) => text,
+            None => repository.manifest(reference, &ACCEPTED, DOCUMENT_BYTES_MAX as usize).await?,
+        };
         if let Some(expected) = digest {
             Digest::of(&text).must_be(expected, "the registry's manifest")?;
         }

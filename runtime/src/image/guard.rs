@@ -6,6 +6,7 @@
 //! never disagree on where a header is.
 
 use std::io::{self, Read};
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// Bytes of one extended record: names, and extended attributes all together (a file system takes 64 KiB of those).
 pub const RECORD_BYTES_MAX: u64 = 1 << 20;
@@ -41,11 +42,50 @@ pub struct Guard<R> {
     /// The size that a PAX record gave to the next entry.
     size: Option<u64>,
     entries: u64,
+    pax: PaxRecord,
+}
+
+/// The PAX record that was read last. The tar library splits records at line feeds, which binary attribute values may contain.
+#[derive(Clone, Default)]
+pub struct PaxRecord(Arc<Mutex<Vec<u8>>>);
+
+impl PaxRecord {
+    /// Takes the extended attributes of the entry that the archive has just returned.
+    pub fn take_attributes(&self) -> Vec<(String, Vec<u8>)> {
+        let record = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut rest = &record[..];
+        // Each field is `LENGTH KEY=VALUE\n`, and its length counts all of that.
+        let fields = std::iter::from_fn(|| {
+            let space = rest.iter().position(|byte| *byte == b' ')?;
+            let (field, after) = rest.split_at_checked(str::from_utf8(&rest[..space]).ok()?.parse().ok()?)?;
+            rest = after;
+            field.get(space + 1..)?.strip_suffix(b"\n")
+        });
+        let attribute = |field: &[u8]| {
+            let field = field.strip_prefix(b"SCHILY.xattr.")?;
+            let equals = field.iter().position(|byte| *byte == b'=')?;
+            Some((str::from_utf8(&field[..equals]).ok()?.to_owned(), field[equals + 1..].to_vec()))
+        };
+        fields.filter_map(attribute).collect()
+    }
 }
 
 impl<R: Read> Guard<R> {
     pub fn new(inner: R) -> Guard<R> {
-        Guard { inner, expect: Expect::Header, block: Vec::new(), record: Vec::new(), size: None, entries: 0 }
+        Guard {
+            inner,
+            expect: Expect::Header,
+            block: Vec::new(),
+            record: Vec::new(),
+            size: None,
+            entries: 0,
+            pax: PaxRecord::default(),
+        }
+    }
+
+    /// A handle on the PAX record of the current entry.
+    pub fn pax(&self) -> PaxRecord {
+        self.pax.clone()
     }
 
     fn follow(&mut self, mut bytes: &[u8]) -> io::Result<()> {
@@ -129,9 +169,14 @@ impl<R: Read> Guard<R> {
 
     fn end_record(&mut self) {
         let record = std::mem::take(&mut self.record);
-        let size = tar::PaxExtensions::new(&record).flatten().find(|extension| extension.key() == Ok("size"));
+        // The library stops looking for the size at the first field that it cannot parse.
+        let size =
+            tar::PaxExtensions::new(&record).map_while(Result::ok).find(|extension| extension.key() == Ok("size"));
         let size = size.and_then(|extension| extension.value().ok()?.parse().ok());
         self.size = size.or(self.size);
+        if !record.is_empty() {
+            *self.pax.0.lock().unwrap_or_else(PoisonError::into_inner) = record;
+        }
     }
 
     fn count(&mut self) -> io::Result<()> {
@@ -225,6 +270,8 @@ mod tests {
         check(&[&pax_size, &file(0), &huge, &huge, &[0; 1024]], true);
         check(&[&pax_size, &file(0), &[0; 1024], &huge], false);
         check(&[&header(EntryType::XHeader, pax.len() as u64).as_bytes()[..], &block(&pax), &file(0), &huge], false);
+        let broken = [header(EntryType::XHeader, 15).as_bytes().to_vec(), block(b"x\n13 size=1024\n")].concat();
+        check(&[&broken, &file(0), &huge], false);
         // After the end mark nothing is read.
         check(&[&file(0), &[0; 512], &huge], true);
         let longest = vec![b'n'; RECORD_BYTES_MAX as usize];

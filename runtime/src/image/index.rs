@@ -60,9 +60,28 @@ impl ImageRecord {
     /// Whether somebody with these credentials may use what is here under a name without asking the registry again. What
     /// was not pulled (imported, or here before) is everybody's, as Kubernetes' `NeverVerifyPreloadedImages` has it.
     pub fn open_to(&self, name: &ImageName, credentials: &[Credentials]) -> bool {
-        self.pulled.get(&name.family()).is_none_or(|access| {
+        let family = name.family();
+        match self.families().any(|own| own == family) {
+            true => self.is_open_in(&family, credentials),
+            // It was found by its id.
+            false => self.is_open(credentials),
+        }
+    }
+
+    /// Whether these credentials may use the image through any of its repositories.
+    pub(super) fn is_open(&self, credentials: &[Credentials]) -> bool {
+        self.pulled.is_empty() || self.families().any(|family| self.is_open_in(family, credentials))
+    }
+
+    fn is_open_in(&self, family: &str, credentials: &[Credentials]) -> bool {
+        self.pulled.get(family).is_none_or(|access| {
             access.public || credentials.iter().any(|own| access.credentials.contains(&own.digest()))
         })
+    }
+
+    fn families(&self) -> impl Iterator<Item = &str> {
+        let named = self.repo_digests.iter().filter_map(|digest| Some(digest.split_once('@')?.0));
+        named.chain(self.pulled.keys().map(String::as_str))
     }
 }
 

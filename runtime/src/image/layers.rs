@@ -77,7 +77,8 @@ impl ImageStore {
         self.unpack_blob(blob?, layer, audience).map(Some)
     }
 
-    fn unpack_blob(&self, blob: impl Read, layer: &LayerRecord, audience: Audience) -> Result<Unpacked> {
+    /// Unpacks a blob and verifies both of its digests.
+    pub(super) fn unpack_blob(&self, blob: impl Read, layer: &LayerRecord, audience: Audience) -> Result<Unpacked> {
         let what = || format!("unpack the layer {}", layer.blob);
         let blob = io::BufReader::with_capacity(1 << 16, blob);
         if layer.blob == layer.diff_id {

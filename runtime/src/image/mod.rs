@@ -9,6 +9,7 @@ mod archive;
 mod below;
 mod build;
 mod commit;
+mod credential_helper;
 mod credentials;
 mod digest;
 mod distribution;
@@ -66,6 +67,7 @@ use crate::error::{Error, Result};
 #[serde(rename_all = "PascalCase", default)]
 pub struct ImageConfig {
     /// `user[:group]`.
+    #[serde(deserialize_with = "nullable")]
     pub user: String,
     /// `NAME=value` each.
     #[serde(deserialize_with = "nullable")]
@@ -77,8 +79,10 @@ pub struct ImageConfig {
     #[serde(deserialize_with = "nullable")]
     pub cmd: Vec<String>,
     /// Where the program starts; empty is `/`.
+    #[serde(deserialize_with = "nullable")]
     pub working_dir: String,
     /// Signal that asks for an orderly end: `SIGQUIT`, or a number; empty is SIGTERM.
+    #[serde(deserialize_with = "nullable")]
     pub stop_signal: String,
     /// Free for people.
     #[serde(deserialize_with = "nullable")]
@@ -110,9 +114,11 @@ fn nullable<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct ConfigBlob {
-    #[serde(skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     created: String,
+    #[serde(deserialize_with = "nullable")]
     architecture: String,
+    #[serde(deserialize_with = "nullable")]
     os: String,
     #[serde(deserialize_with = "nullable")]
     config: ImageConfig,
@@ -145,7 +151,7 @@ struct Descriptor {
 struct Platform {
     architecture: String,
     os: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     variant: String,
 }
 
@@ -190,7 +196,12 @@ fn choose_for<'m>(manifests: &'m [Descriptor], architecture: &str) -> Option<&'m
         entry.platform.as_ref().is_some_and(|platform| platform.os == "linux" && platform.architecture == architecture)
     };
     let plain = |entry: &&Descriptor| entry.platform.is_none();
-    manifests.iter().find(fits).or_else(|| manifests.iter().find(plain))
+    // The baseline runs on every CPU; `amd64/v4` does not.
+    let level = |entry: &&'m Descriptor| {
+        let variant = entry.platform.as_ref().map_or("", |platform| platform.variant.trim_start_matches('v'));
+        if matches!((architecture, variant), ("amd64", "1") | ("arm64", "8")) { "" } else { variant }
+    };
+    manifests.iter().filter(fits).min_by_key(level).or_else(|| manifests.iter().find(plain))
 }
 
 #[cfg(test)]
@@ -200,10 +211,27 @@ mod tests {
     #[test]
     fn configurations_of_real_builders() {
         let text = r#"{"architecture":"amd64","os":"linux","config":{"Env":["PATH=/bin"],"Cmd":null,"Entrypoint":["/a"],
-            "Labels":null,"Volumes":{"/data":{}},"ArgsEscaped":true},"rootfs":{"type":"layers","diff_ids":["sha256:0"]}}"#;
+            "User":null,"WorkingDir":null,"StopSignal":null,"Labels":null,"Volumes":{"/data":{}},"ArgsEscaped":true},"rootfs":{"type":"layers","diff_ids":["sha256:0"]}}"#;
         let blob: ConfigBlob = serde_json::from_str(text).unwrap();
         assert_eq!(blob.config.env_pairs(), [("PATH".to_owned(), "/bin".to_owned())]);
         assert!(blob.config.cmd.is_empty());
         assert_eq!(blob.config.volumes.len(), 1);
+    }
+
+    #[test]
+    fn the_baseline_variant_is_chosen() {
+        let check = |architecture: &str, variants: &[&str], expect: &str| {
+            let entry = |variant: &&str| {
+                let platform =
+                    Platform { architecture: architecture.into(), os: "linux".into(), variant: (*variant).into() };
+                Descriptor { digest: (*variant).into(), platform: Some(platform), ..Descriptor::default() }
+            };
+            let entries: Vec<_> = variants.iter().map(entry).collect();
+            assert_eq!(choose_for(&entries, architecture).unwrap().digest, expect);
+        };
+        check("amd64", &["v4", "v2", ""], "");
+        check("amd64", &["v4", "v1", ""], "v1");
+        check("amd64", &["v4", "v2"], "v2");
+        check("arm64", &["v9", "v8"], "v8");
     }
 }

@@ -40,10 +40,11 @@ impl ImageName {
             Some((first, repository)) if first.contains(['.', ':']) || first == "localhost" => {
                 (first, repository.to_owned())
             }
-            Some(_) => (DEFAULT_REGISTRY, path.to_owned()),
-            None => (DEFAULT_REGISTRY, format!("library/{path}")),
+            _ => (DEFAULT_REGISTRY, path.to_owned()),
         };
         let registry = if registry == "index.docker.io" { DEFAULT_REGISTRY } else { registry };
+        let is_official = registry == DEFAULT_REGISTRY && !repository.contains('/');
+        let repository = if is_official { format!("library/{repository}") } else { repository };
         let part_ok = |part: &str| {
             let edge = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
             let inner =
@@ -70,6 +71,12 @@ impl ImageName {
         }
         let tag = tag.or(if digest.is_none() { Some("latest") } else { None }).map(str::to_owned);
         Ok(ImageName { registry: registry.to_owned(), repository, tag, digest })
+    }
+
+    /// The name without `library/`, under which earlier releases stored `docker.io/nginx`.
+    pub fn without_library(&self) -> Option<ImageName> {
+        let short = self.repository.strip_prefix("library/").filter(|short| !short.contains('/'))?;
+        (self.registry == DEFAULT_REGISTRY).then(|| ImageName { repository: short.into(), ..self.clone() })
     }
 
     /// Registry and repository.
@@ -104,6 +111,8 @@ mod tests {
         let digest = "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
         check("nginx", "docker.io/library/nginx:latest");
         check("nginx:1.27", "docker.io/library/nginx:1.27");
+        check("docker.io/nginx", "docker.io/library/nginx:latest");
+        check("index.docker.io/nginx:1", "docker.io/library/nginx:1");
         check("a/b", "docker.io/a/b:latest");
         check("localhost/b", "localhost/b:latest");
         check("localhost:5000/a/b:v1", "localhost:5000/a/b:v1");

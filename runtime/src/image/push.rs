@@ -1,10 +1,5 @@
 //! Pushing to a registry (OCI distribution specification, "Push"): what it has already is not sent again.
 
-use futures_util::TryStreamExt as _;
-use http_body_util::StreamBody;
-use hyper::body::Frame;
-use tokio_util::io::ReaderStream;
-
 use super::advice::{Attempt, told};
 use super::credentials::Credentials;
 use super::digest::Digest;
@@ -12,9 +7,6 @@ use super::distribution::{Fault, Repository};
 use super::name::ImageName;
 use super::store::ImageStore;
 use crate::error::{Error, Result};
-
-/// What is read at once of a blob that is sent.
-const PIECE_BYTES: usize = 256 << 10;
 
 impl ImageStore {
     /// Sends a manifest or index with all that belongs to it to a registry, under a name there.
@@ -60,7 +52,6 @@ impl ImageStore {
         }
         let file = self.open_blob(blob)?;
         let length = self.blob_bytes(blob).unwrap_or(0);
-        let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(file), PIECE_BYTES).map_ok(Frame::data);
-        Ok(repository.push_blob(blob.as_str(), length, reqwest::Body::wrap(StreamBody::new(pieces))).await)
+        Ok(repository.push_blob(blob.as_str(), length, file).await)
     }
 }

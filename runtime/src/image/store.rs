@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use super::below::Known;
+use super::credentials::Credentials;
 use super::digest::{Digest, Hashing};
 use super::document::decode;
 use super::hosts::Hosts;
@@ -28,6 +29,9 @@ use crate::private;
 
 /// Manifests and configurations are read into memory; a larger one is not a document.
 pub(super) const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
+
+/// `VOLUME` paths of an image that runs with a read-only root.
+const VOLUMES_MAX: usize = 256;
 
 /// What a collection freed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -83,6 +87,16 @@ impl Pin {
     /// Layer directories below [`ImageStore::layers_dir`], the top one first, as overlayfs wants them.
     pub fn layers(&self) -> Vec<String> {
         self.record.layers.iter().rev().map(LayerRecord::dir_name).collect()
+    }
+
+    /// The paths that the image declares as volumes. Each becomes a mount, so their number is limited.
+    pub(crate) fn volumes(&self) -> Result<Vec<String>> {
+        let volumes = &self.record.config.volumes;
+        if volumes.len() > VOLUMES_MAX {
+            let why = format!("it declares {} volumes; rebuild it with at most {VOLUMES_MAX}", volumes.len());
+            return Err(Error::Invalid { what: "image", value: self.record.id.to_string(), why });
+        }
+        Ok(volumes.keys().cloned().collect())
     }
 }
 
@@ -228,18 +242,34 @@ impl ImageStore {
             return Some(image.clone());
         }
         let name = ImageName::parse(text).ok()?;
-        let mut images = images.iter().filter(|image| image.foreign.as_deref() == self.foreign());
-        let found = match &name.digest {
-            Some(digest) => {
-                let full = format!("{}@{digest}", name.family());
-                images.find(|image| image.repo_digests.contains(&full))
-            }
-            None => {
-                let full = name.to_string();
-                images.find(|image| image.names.contains(&full))
+        let find = |name: &ImageName| {
+            let mut images = images.iter().filter(|image| image.foreign.as_deref() == self.foreign());
+            match &name.digest {
+                Some(digest) => {
+                    let full = format!("{}@{digest}", name.family());
+                    images.find(|image| image.repo_digests.contains(&full))
+                }
+                None => {
+                    let full = name.to_string();
+                    images.find(|image| image.names.contains(&full))
+                }
             }
         };
-        found.cloned()
+        find(&name).or_else(|| find(&name.without_library()?)).cloned()
+    }
+
+    /// The configurations and layers (by diff id) that only private images of other repositories have.
+    ///
+    /// A manifest can name any digest, so a pull has to download these to prove that its registry has them.
+    pub(super) fn private_content(&self, name: &ImageName, credentials: &[Credentials]) -> BTreeSet<Digest> {
+        let (state, family) = (self.newest(), name.family());
+        let is_open = |image: &&ImageRecord| image.pulled.contains_key(&family) || image.is_open(credentials);
+        let (open, private): (Vec<_>, Vec<_>) = state.file.index.images.iter().partition(is_open);
+        let content = |images: Vec<&ImageRecord>| -> BTreeSet<Digest> {
+            let layers = images.iter().flat_map(|image| &image.layers).map(|layer| &layer.diff_id);
+            layers.chain(images.iter().map(|image| &image.id)).cloned().collect()
+        };
+        &content(private) - &content(open)
     }
 
     /// Keeps an image (by id or name) for a container.

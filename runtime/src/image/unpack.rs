@@ -20,6 +20,7 @@ use tar::{Archive, Entry, EntryType};
 use super::guard::{CONTENT_BYTES_MAX, Guard, PATH_BYTES_MAX, beyond};
 use super::outline::Outline;
 use super::zstd::Frames;
+use crate::implicit_dirs;
 use crate::sys::{self, Make};
 
 const WHITEOUT: &[u8] = b".wh.";
@@ -72,7 +73,9 @@ fn unpack_as(source: impl Read, target: &Path, layer: Option<&Outline>, has_room
     let mut tree = Tree { root, layer, parent: None, room_bytes: CONTENT_BYTES_MAX, has_room };
     // Times of directories last: every file that is put into one changes them.
     let mut directories: Vec<(PathBuf, i64)> = Vec::new();
-    let mut archive = Archive::new(Guard::new(source));
+    let guard = Guard::new(source);
+    let pax = guard.pax();
+    let mut archive = Archive::new(guard);
     for entry in archive.entries()? {
         let mut entry = entry?;
         let path = sys::clean(&entry.path()?);
@@ -83,7 +86,7 @@ fn unpack_as(source: impl Read, target: &Path, layer: Option<&Outline>, has_room
         }
         let mtime = entry.header().mtime().unwrap_or(0) as i64;
         let kind = entry.header().entry_type();
-        tree.put(&mut entry, &path)
+        tree.put(&mut entry, &path, pax.take_attributes())
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
         if kind == EntryType::Directory {
             directories.push((path, mtime));
@@ -117,14 +120,17 @@ impl Tree<'_> {
         {
             return Ok(fd.clone());
         }
-        let fd = Rc::new(sys::make_in_root(self.root.as_raw_fd(), path, Make::Dir)?);
+        let fd = Rc::new(match self.layer {
+            Some(_) => implicit_dirs::create(&self.root, path)?,
+            None => sys::make_in_root(self.root.as_raw_fd(), path, Make::Dir)?,
+        });
         self.parent = Some((path.to_owned(), fd.clone()));
         Ok(fd)
     }
 
-    fn put(&mut self, entry: &mut Entry<impl Read>, path: &Path) -> io::Result<()> {
+    fn put(&mut self, entry: &mut Entry<impl Read>, path: &Path, attributes: Vec<(String, Vec<u8>)>) -> io::Result<()> {
         self.count(ENTRY_BYTES)?;
-        let metadata = Metadata::read(entry)?;
+        let metadata = Metadata::read(entry, attributes)?;
         let Some(at) = path.file_name() else {
             // The root itself.
             return Ok(fchmodat(&self.root, ".", metadata.mode, FchmodatFlags::FollowSymlink)?);
@@ -137,7 +143,10 @@ impl Tree<'_> {
             return hide(parent, OsStr::from_bytes(hidden));
         }
         match metadata.kind {
-            EntryType::Directory => make_directory(parent, at)?,
+            EntryType::Directory => {
+                make_directory(parent, at)?;
+                implicit_dirs::set_explicit(parent, at);
+            }
             EntryType::Symlink => {
                 remove(parent, at)?;
                 symlinkat(metadata.target()?, parent, at)?;
@@ -212,7 +221,8 @@ struct Metadata {
 }
 
 impl Metadata {
-    fn read(entry: &mut Entry<impl Read>) -> io::Result<Self> {
+    fn read(entry: &Entry<impl Read>, mut attributes: Vec<(String, Vec<u8>)>) -> io::Result<Self> {
+        attributes.retain(|(name, _)| !name.starts_with("trusted.overlay."));
         let header = entry.header();
         let number = |field: io::Result<Option<u32>>| field.ok().flatten().unwrap_or(0);
         Ok(Metadata {
@@ -222,7 +232,7 @@ impl Metadata {
             mtime: header.mtime().unwrap_or(0) as i64,
             device: libc::makedev(number(header.device_major()), number(header.device_minor())),
             link: entry.link_name()?.map(|name| name.into_owned()),
-            attributes: attributes(entry),
+            attributes,
         })
     }
 
@@ -273,16 +283,6 @@ fn hide(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     }
     remove(parent, name)?;
     Ok(mknodat(parent, name, SFlag::S_IFCHR, Mode::empty(), 0)?)
-}
-
-/// Extended attributes of a PAX header.
-fn attributes(entry: &mut Entry<impl Read>) -> Vec<(String, Vec<u8>)> {
-    let Ok(Some(extensions)) = entry.pax_extensions() else { return Vec::new() };
-    let own = |extension: tar::PaxExtension| {
-        let name = extension.key().ok()?.strip_prefix("SCHILY.xattr.")?.to_owned();
-        Some((name, extension.value_bytes().to_vec()))
-    };
-    extensions.flatten().filter_map(own).filter(|(name, _)| !name.starts_with("trusted.overlay.")).collect()
 }
 
 /// Sets an attribute of a name in a directory, never of what a link points to.
@@ -425,5 +425,21 @@ mod tests {
         if decompress(&zstd[..]).and_then(|mut reader| reader.read_to_end(&mut out)).is_ok() {
             assert_eq!(out, b"hello");
         }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_file_capability_with_a_line_feed_is_kept() {
+        let dir = std::env::temp_dir().join(format!("skiff-xattr-{}", std::process::id()));
+        fs::create_dir_all(&dir).unwrap();
+        // CAP_DAC_OVERRIDE and CAP_FOWNER.
+        let value = [[1, 0, 0, 2], [0x0a, 0, 0, 0], [0; 4], [0; 4], [0; 4]].concat();
+        let mut builder = tar::Builder::new(Vec::new());
+        builder.append_pax_extensions([("SCHILY.xattr.security.capability", &value[..])]).unwrap();
+        let files = tar_of(&[("with", EntryType::Regular, "x"), ("without", EntryType::Regular, "x")]);
+        unpack(&[&builder.get_ref()[..], &files[..]].concat()[..], &dir).unwrap();
+        let stored = ["with", "without"].map(|name| sys::attribute(&dir.join(name), c"security.capability"));
+        fs::remove_dir_all(dir).unwrap();
+        assert_eq!(stored, [Some(value), None]);
     }
 }

@@ -75,6 +75,40 @@ const COMMON: &str = "
     statmount listmount lsm_get_self_attr lsm_set_self_attr lsm_list_modules mseal setxattrat getxattrat listxattrat
     removexattrat open_tree_attr file_getattr file_setattr listns";
 
+/// The calls of 32-bit programs that the default filter restricts, below [`FIRST_COMMON`].
+const I386: &str = "
+    mount=21 umount=22 stime=25 acct=51 umount2=52 ustat=62 sethostname=74 settimeofday=79 uselib=86 swapon=87
+    reboot=88 ioperm=101 syslog=103 iopl=110 vhangup=111 vm86old=113 swapoff=115 clone=120 setdomainname=121
+    init_module=128 delete_module=129 quotactl=131 bdflush=134 sysfs=135 personality=136 _sysctl=149 vm86=166
+    nfsservctl=169 pivot_root=217 lookup_dcookie=253 clock_settime=264 mbind=274 set_mempolicy=276 kexec_load=283
+    add_key=286 request_key=287 keyctl=288 migrate_pages=294 unshare=310 move_pages=317 perf_event_open=336
+    fanotify_init=338 open_by_handle_at=342 setns=346 kcmp=349 finit_module=350 bpf=357 socket=359 userfaultfd=374
+    clock_settime64=404";
+
+const ARM: &str = "
+    mount=21 umount=22 stime=25 acct=51 umount2=52 ustat=62 sethostname=74 settimeofday=79 uselib=86 swapon=87
+    reboot=88 syslog=103 vhangup=111 swapoff=115 clone=120 setdomainname=121 init_module=128 delete_module=129
+    quotactl=131 bdflush=134 sysfs=135 personality=136 _sysctl=149 nfsservctl=169 pivot_root=218 lookup_dcookie=249
+    clock_settime=262 pciconfig_iobase=271 pciconfig_read=272 pciconfig_write=273 socket=281 add_key=309
+    request_key=310 keyctl=311 mbind=319 set_mempolicy=321 unshare=337 move_pages=344 kexec_load=347
+    perf_event_open=364 fanotify_init=367 open_by_handle_at=371 setns=375 kcmp=378 finit_module=379 bpf=386
+    userfaultfd=388 migrate_pages=400 kexec_file_load=401 clock_settime64=404";
+
+/// The 32-bit architecture whose programs this machine may run (`AUDIT_ARCH_*`), and the numbers of its restricted calls.
+pub fn compat() -> Option<(u32, Numbers)> {
+    let (arch, own) = match std::env::consts::ARCH {
+        "x86_64" => (0x4000_0003, I386),
+        "aarch64" => (0x4000_0028, ARM),
+        _ => return None,
+    };
+    let pairs = own.split_whitespace().filter_map(|pair| pair.split_once('='));
+    let own = pairs.filter_map(|(name, number)| Some((name, number.parse().ok()?)));
+    Some((arch, own.chain(COMMON.split_whitespace().zip(FIRST_COMMON..)).collect()))
+}
+
+/// System call numbers by name.
+pub type Numbers = std::collections::HashMap<&'static str, u32>;
+
 /// This machine's architecture as a filter sees it (`AUDIT_ARCH_*`), and its calls; none for one without a list here.
 pub fn native() -> Option<(u32, &'static str)> {
     match std::env::consts::ARCH {
@@ -85,7 +119,7 @@ pub fn native() -> Option<(u32, &'static str)> {
 }
 
 /// This machine's calls by their names.
-pub fn numbers() -> std::collections::HashMap<&'static str, u32> {
+pub fn numbers() -> Numbers {
     let (_, own) = native().unwrap_or_default();
     let all = own.split_whitespace().zip(0..).chain(COMMON.split_whitespace().zip(FIRST_COMMON..));
     all.filter(|(name, _)| *name != "-").collect()

@@ -90,20 +90,28 @@ impl SeccompProfile {
         Ok(SeccompProfile { flags, program })
     }
 
-    /// One that lets all pass but these calls, each with its error number, and a `clone` with any of `clone_flags`.
-    pub(crate) fn refusing(
-        calls: impl Iterator<Item = (i64, i32)>,
-        clone_flags: i32,
-    ) -> Result<SeccompProfile, String> {
-        let mut program = known_calls_only()?;
-        program.extend(calls.flat_map(|(call, errno)| [jump(BPF_JEQ, call as u32, 0, 1), failure(errno)]));
-        program.extend([
-            jump(BPF_JEQ, libc::SYS_clone as u32, 0, 3),
-            load(ARGUMENTS),
-            jump(BPF_JSET, clone_flags as u32, 0, 1),
-            failure(libc::EPERM),
-            answer(libc::SECCOMP_RET_ALLOW),
-        ]);
+    /// A filter for native and 32-bit programs that allows every known call except the denied ones.
+    pub(crate) fn denying(denials: &[(&str, Denial)]) -> Result<SeccompProfile, String> {
+        let (native, _) = calls::native().ok_or("the system calls of this architecture are not known")?;
+        let mut program = vec![load(ARCH)];
+        for (arch, numbers) in [(native, calls::numbers())].into_iter().chain(calls::compat()) {
+            let mut section = vec![load(NUMBER)];
+            if arch != native && cfg!(target_arch = "aarch64") {
+                // ARM's private calls, such as set_tls and cacheflush.
+                let range = [jump(BPF_JGE, 0xf_0001, 0, 2), jump(BPF_JGT, 0xf_0006, 1, 0)];
+                section.extend(range.into_iter().chain([answer(libc::SECCOMP_RET_ALLOW)]));
+            }
+            section.extend([jump(BPF_JGT, LAST_KNOWN, 0, 1), failure(libc::ENOSYS)]);
+            for (name, denial) in denials {
+                let (Some(number), body) = (numbers.get(name), denial.body()) else { continue };
+                section.push(jump(BPF_JEQ, *number, 0, body.len() as u8));
+                section.extend(body);
+            }
+            section.push(answer(libc::SECCOMP_RET_ALLOW));
+            program.extend([jump(BPF_JEQ, arch, 1, 0), jump(libc::BPF_JA, section.len() as u32, 0, 0)]);
+            program.extend(section);
+        }
+        program.push(answer(libc::SECCOMP_RET_KILL_PROCESS));
         Ok(SeccompProfile { flags: 0, program })
     }
 
@@ -114,6 +122,31 @@ impl SeccompProfile {
         // SAFETY: an instruction has the layout of sock_filter, and the kernel only copies the program during the call.
         let result = unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, self.flags, &program) };
         crate::sys::check(result).map(drop)
+    }
+}
+
+/// When the default filter denies a call. Conditions are on the low 32 bits of the first argument, and deny with `EPERM`.
+#[derive(Clone, Copy)]
+pub(crate) enum Denial {
+    /// With this error number.
+    Always(i32),
+    AnyBitOf(u32),
+    OneOf(&'static [u32]),
+    NoneOf(&'static [u32]),
+}
+
+impl Denial {
+    /// Instructions that always end with a verdict.
+    fn body(self) -> Vec<Instruction> {
+        let (deny, allow) = (failure(libc::EPERM), answer(libc::SECCOMP_RET_ALLOW));
+        let (test, values, matched, otherwise) = match &self {
+            Denial::Always(errno) => return vec![failure(*errno)],
+            Denial::AnyBitOf(bits) => (BPF_JSET, std::slice::from_ref(bits), deny, allow),
+            Denial::OneOf(values) => (BPF_JEQ, *values, deny, allow),
+            Denial::NoneOf(values) => (BPF_JEQ, *values, allow, deny),
+        };
+        let tests = values.iter().flat_map(|value| [jump(test, *value, 0, 1), matched]);
+        [load(ARGUMENTS)].into_iter().chain(tests).chain([otherwise]).collect()
     }
 }
 

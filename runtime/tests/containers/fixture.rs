@@ -38,7 +38,7 @@ pub fn with(test: impl AsyncFnOnce(&Fixture) -> Result<(), Failed>) -> Result<()
     };
     let result = executor.block_on(async {
         let runtime = Runtime::open(config)?;
-        shell_image(&runtime)?;
+        shell_image()?.build(runtime.images(), IMAGE)?;
         let fixture = Fixture { runtime, dir: dir.clone() };
         test(&fixture).await
     });
@@ -48,7 +48,7 @@ pub fn with(test: impl AsyncFnOnce(&Fixture) -> Result<(), Failed>) -> Result<()
     swept.map_err(Failed::from)
 }
 
-fn shell_image(runtime: &Runtime) -> Result<(), Failed> {
+pub fn shell_image() -> Result<ImageBuilder, Failed> {
     let found: Vec<(PathBuf, String)> = PROGRAMS
         .iter()
         .filter_map(|name| {
@@ -61,14 +61,12 @@ fn shell_image(runtime: &Runtime) -> Result<(), Failed> {
         .collect();
     let programs: Vec<(&Path, &str)> = found.iter().map(|(host, inside)| (host.as_path(), inside.as_str())).collect();
     let config = ImageConfig { env: vec!["PATH=/bin".into()], cmd: vec!["sh".into()], ..ImageConfig::default() };
-    ImageBuilder::from_host_binaries(&programs)?
+    Ok(ImageBuilder::from_host_binaries(&programs)?
         .file("/etc/passwd", "root:x:0:0::/root:/bin/sh\nweb:x:33:33::/srv:/bin/sh\n", 0o644)
         .file("/etc/group", "root:x:0:\nweb:x:33:\nextra:x:50:web\n", 0o644)
         .link("/var/run", "/run")
         .dir("/tmp", 0o1777)
-        .config(config)
-        .build(runtime.images(), IMAGE)?;
-    Ok(())
+        .config(config))
 }
 
 impl Fixture {

@@ -1,5 +1,6 @@
 //! Real containers, from an image made of the host's shell: needs root, and removes whatever it makes.
 
+mod confinement;
 mod fixture;
 mod guarded;
 mod images;
@@ -18,8 +19,16 @@ fn main() {
     let root = nix::unistd::Uid::effective().is_root();
     let missing = !root && std::env::var_os("CI").is_none();
     let mut trials = Vec::new();
-    let tables: [&[Test]; _] =
-        [guarded::TESTS, images::TESTS, life::TESTS, pulls::TESTS, rights::TESTS, speed::TESTS, users::TESTS];
+    let tables: [&[Test]; _] = [
+        confinement::TESTS,
+        guarded::TESTS,
+        images::TESTS,
+        life::TESTS,
+        pulls::TESTS,
+        rights::TESTS,
+        speed::TESTS,
+        users::TESTS,
+    ];
     for (name, test) in tables.into_iter().flatten() {
         trials.push(Trial::test(*name, test).with_ignored_flag(missing));
     }

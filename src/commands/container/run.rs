@@ -48,8 +48,7 @@ async fn image(place: &Place, name: &str) -> anyhow::Result<ImageRecord> {
     if images.resolve(name).is_none() {
         eprintln!("pulling {name}");
         if !build::from_cluster(images, name).await {
-            let credentials =
-                Credentials::from_docker_config(&push::read_docker_config(None)?, &ImageName::parse(name)?);
+            let credentials = Credentials::from_user_config(&push::read_docker_config(None)?, &ImageName::parse(name)?);
             return Ok(images.pull(name, credentials.as_ref()).await?);
         }
     }

@@ -60,7 +60,11 @@ pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
             }
         }
         Verb::Pull { name, docker_config, cluster } => {
-            let docker_config = read_docker_config(docker_config)?;
+            // Credential helpers run here, and the server gets only the one registry's credentials.
+            let image = skiff_runtime::image::ImageName::parse(&name)?;
+            let credentials =
+                skiff_runtime::image::Credentials::from_user_config(&read_docker_config(docker_config)?, &image);
+            let docker_config = credentials.map(|found| found.to_docker_config(&image)).unwrap_or_default();
             let mut meter = Meter { terminal: std::io::stderr().is_terminal(), shown: None };
             let show = |text: &str| drop(std::io::stderr().write_all(text.as_bytes()));
             let record = cluster.api()?.pull_image(&name, docker_config, |progress| show(&meter.step(progress))).await;

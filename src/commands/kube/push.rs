@@ -72,7 +72,7 @@ async fn from_cluster(scratch: &Path, args: &PushArgs, docker_config: &[u8]) -> 
 /// Sends a manifest with all that belongs to it to a registry, with the password that a Docker configuration has for it.
 pub async fn send(store: &ImageStore, manifest: &Digest, to: &str, docker_config: &[u8]) -> anyhow::Result<()> {
     let to = ImageName::parse(to)?;
-    let credentials = Credentials::from_docker_config(docker_config, &to);
+    let credentials = Credentials::from_user_config(docker_config, &to);
     Ok(store.push(manifest, &to, credentials.as_ref()).await?)
 }
 

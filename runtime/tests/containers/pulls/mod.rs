@@ -3,6 +3,7 @@
 mod hosts;
 mod peers;
 mod plugins;
+mod requests;
 mod server;
 mod transfers;
 
@@ -23,6 +24,10 @@ pub const TESTS: &[Test] = &[
     ("pulls::passwords_stay_with_their_registry", hosts::passwords_stay_with_their_registry),
     ("pulls::only_the_registry_says_where_tokens_are", hosts::only_the_registry_says_where_tokens_are),
     ("pulls::an_index_has_an_image_for_each_platform", hosts::an_index_has_an_image_for_each_platform),
+    ("pulls::a_cached_image_needs_only_head_requests", requests::a_cached_image_needs_only_head_requests),
+    ("pulls::a_rate_limited_request_is_retried", requests::a_rate_limited_request_is_retried),
+    ("pulls::a_digest_gives_no_access_to_a_private_image", requests::a_digest_gives_no_access_to_a_private_image),
+    ("pulls::an_identity_token_is_exchanged", requests::an_identity_token_is_exchanged),
     ("pulls::peers_come_first", peers::peers_come_first),
     ("pulls::a_peer_is_not_believed", peers::a_peer_is_not_believed),
     ("pulls::what_took_a_password_is_not_passed_on", peers::what_took_a_password_is_not_passed_on),

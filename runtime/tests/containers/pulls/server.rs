@@ -19,6 +19,10 @@ impl Request {
         self.0[0].split(' ').nth(1).unwrap_or_default()
     }
 
+    pub fn is_get(&self) -> bool {
+        self.0[0].starts_with("GET ")
+    }
+
     pub fn header(&self, name: &str) -> Option<&str> {
         self.0.iter().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
     }
@@ -103,8 +107,13 @@ impl Drop for Server {
 fn serve(mut stream: impl Read + Write, say: &dyn Fn(&Request) -> Answer) -> io::Result<()> {
     let mut reader = BufReader::new(&mut stream);
     let mut said = match reader.fill_buf()?.first() {
-        Some(b'G') => {
-            say(&Request(reader.lines().map_while(|line| line.ok().filter(|line| !line.is_empty())).collect()))
+        Some(b'G' | b'H' | b'P') => {
+            let head = (&mut reader).lines().map_while(|line| line.ok().filter(|line| !line.is_empty()));
+            let (mut request, mut body) = (Request(head.collect()), String::new());
+            let length = request.header("content-length").and_then(|length| length.parse().ok());
+            reader.take(length.unwrap_or(0)).read_to_string(&mut body)?;
+            request.0.push(format!("body: {body}"));
+            say(&request)
         }
         _ => answer("400 Bad Request", b""),
     };
@@ -150,6 +159,22 @@ impl Image {
         Image(parts)
     }
 
+    /// The same image inside another index.
+    pub fn nested(mut self) -> Image {
+        let (inner, digest) = (self.0["1"].clone(), Digest::of(&self.0["1"]));
+        self.0.insert("1".into(), json!({"manifests": [{"digest": digest}]}).to_string().into_bytes());
+        self.0.insert(digest.to_string(), inner);
+        self
+    }
+
+    /// The same configuration, with a manifest that lists `blob` as its only layer.
+    pub fn with_blob(mut self, blob: Vec<u8>) -> Image {
+        let mut manifest: serde_json::Value = serde_json::from_slice(&self.0["1"]).unwrap();
+        manifest["layers"] = json!([{"digest": Digest::of(&blob), "size": blob.len()}]);
+        self.0.extend([("1".into(), manifest.to_string().into_bytes()), (Digest::of(&blob).to_string(), blob)]);
+        self
+    }
+
     fn made(architecture: &str, layers: &[Vec<u8>]) -> Image {
         let id = |layer: &Vec<u8>| {
             let mut tar = Vec::new();
@@ -168,7 +193,7 @@ impl Image {
     /// As an honest registry does.
     pub fn answer(&self, request: &Request) -> Answer {
         match self.0.get(request.path().rsplit('/').next().unwrap_or_default()) {
-            Some(body) => answer("200 OK", body),
+            Some(body) => answer(&format!("200 OK\r\nDocker-Content-Digest: {}", Digest::of(body)), body),
             None => answer("404 Not Found", br#"{"errors":[{"code":"MANIFEST_UNKNOWN"}]}"#),
         }
     }

@@ -1,0 +1,70 @@
+//! Which requests a pull sends, and which content it may reuse.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use libtest_mimic::Failed;
+use skiff_runtime::image::{Credentials, ImageName, architecture};
+
+use super::server::{Image, Server, answer, challenge, layer};
+use super::{Machine, block_on, fails};
+use crate::fixture::{equal, holds};
+
+pub fn a_cached_image_needs_only_head_requests() -> Result<(), Failed> {
+    let (machine, server) = (Machine::new()?, Image::index(&[(architecture(), layer("a", 1))]).nested().serve());
+    for _ in 0..3 {
+        machine.pull(&server.name(), None)?;
+    }
+    // Two indexes and the manifest, once each.
+    equal(server.heard().iter().filter(|one| one.is_get() && one.path().contains("/manifests/")).count(), 3)
+}
+
+pub fn a_rate_limited_request_is_retried() -> Result<(), Failed> {
+    let (image, limited) = (Image::small(), AtomicBool::new(false));
+    let server = Server::plain(move |request| {
+        match request.is_for(&layer("small", 10)) && !limited.swap(true, Ordering::SeqCst) {
+            true => answer("429 Too Many Requests\r\nRetry-After: 0", b""),
+            false => image.answer(request),
+        }
+    });
+    equal(Machine::new()?.pull(&server.name(), None)?.layers.len(), 1)
+}
+
+pub fn a_digest_gives_no_access_to_a_private_image() -> Result<(), Failed> {
+    let (machine, image) = (Machine::new()?, Image::small());
+    let private = Server::plain(move |request| challenge(request).unwrap_or_else(|| image.answer(request)));
+    let record = machine.pull(&private.name(), Some("right"))?;
+    let by_id = ImageName::parse(record.id.as_str())?;
+    holds("its id opens nothing", !record.open_to(&by_id, &[]))?;
+    let owner = Credentials { username: "user".into(), password: "right".into() };
+    holds("its owner may use the id", record.open_to(&by_id, &[owner]))?;
+
+    let image = Image::small();
+    let without_blobs = Server::plain(move |request| match request.path().contains("/blobs/") {
+        true => answer("404 Not Found", b""),
+        false => image.answer(request),
+    });
+    fails(machine.pull(&without_blobs.name(), None), "404")?;
+    fails(machine.pull(&Image::small().with_blob(layer("other", 1)).serve().name(), None), "digest")?;
+    holds(
+        "a registry that has it all may serve it",
+        machine.pull(&Image::small().serve().name(), None)?.open_to(&by_id, &[]),
+    )
+}
+
+pub fn an_identity_token_is_exchanged() -> Result<(), Failed> {
+    let image = Image::small();
+    let server = Server::plain(move |request| {
+        let form = request.header("body").unwrap_or_default();
+        if form.contains("grant_type=refresh_token") && form.contains("refresh_token=r%2B1") {
+            return answer("200 OK", br#"{"access_token":"granted"}"#);
+        }
+        let realm = format!("http://{}/token", request.header("host").unwrap_or_default());
+        match request.header("authorization") {
+            Some("Bearer granted") => image.answer(request),
+            _ => answer(&format!("401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"{realm}\""), b""),
+        }
+    });
+    let config = serde_json::json!({"auths": {&server.host: {"identitytoken": "r+1"}}}).to_string();
+    let credentials = Credentials::from_docker_config(config.as_bytes(), &ImageName::parse(&server.name())?);
+    equal(block_on(Machine::new()?.store.pull(&server.name(), credentials.as_ref()))?.layers.len(), 1)
+}
