@@ -98,6 +98,7 @@ fn pods_config(options: &Options, welcome: &Welcome, node_ips: &[IpAddr], capaci
         cluster_dns: vec![welcome.cluster_dns.clone()],
         cluster_domain: welcome.cluster_domain.clone(),
         capacity,
+        max_pods: options.settings.max_pods,
         pod_pids_max: options.pod_pids_limit,
         bounds: options.settings.bounds(),
         allowed_unsafe_sysctls: options.allowed_unsafe_sysctls.clone(),
@@ -166,6 +167,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let deps = PodsDeps {
         runtime: runtime.clone(),
         classes: Arc::new(requests::Classes(link.clone())),
+        node: Arc::new(requests::OwnNode(link.clone(), options.node.clone())),
         devices: devices::start(&link, &options.settings.device_plugin_dir(&mounts.dir.0)),
         claims: skiff_devices::Claims::open(dir.join("claims.json"), mounts.clone()),
         network: Arc::new(wiring::PodLinks(network.clone(), plugins::start(&options, &link, &network, &welcome)?)),
@@ -175,7 +177,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         lease: link.lease(),
     };
     let config = pods_config(&options, &welcome, &node_ips, machine.allocatable());
-    let settings = kubelet::settings(&config, options.settings.max_pods);
+    let settings = kubelet::settings(&config);
     let pods = Pods::start(config, deps, statics.level(), reports_in).await?;
     dataplane.started().await;
     let names = names::Names { server: dataplane.clone() };

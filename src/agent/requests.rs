@@ -5,8 +5,9 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt as _, Full};
+use k8s_openapi::api::core::v1::Node;
 use serde_json::Value;
-use skiff_pods::RuntimeClasses;
+use skiff_pods::{NodeSource, RuntimeClasses};
 use std::time::Duration;
 use tower::ServiceExt as _;
 
@@ -58,6 +59,18 @@ impl RuntimeClasses for Classes {
                 request(&link, "GET", &format!("/apis/node.k8s.io/v1/runtimeclasses/{class}"), &Value::Null).await;
             let found = found.map_err(|why| format!("read the RuntimeClass {class:?}: {why}"))?;
             Ok(found["handler"].as_str().unwrap_or_default().to_owned())
+        })
+    }
+}
+
+/// Reads the Node of this name.
+pub struct OwnNode(pub Link, pub String);
+
+impl NodeSource for OwnNode {
+    fn node(&self) -> BoxFuture<'static, Result<Node, String>> {
+        let (link, path) = (self.0.clone(), format!("/api/v1/nodes/{}", self.1));
+        Box::pin(async move {
+            serde_json::from_value(request(&link, "GET", &path, &Value::Null).await?).map_err(|error| error.to_string())
         })
     }
 }

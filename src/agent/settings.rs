@@ -27,6 +27,9 @@ pub struct Settings {
     /// How far from its request of memory towards its limit a container comes before it is slowed down (memory.high), as 0.9 [default: never]
     #[arg(long, env = "SKIFF_MEMORY_THROTTLING_FACTOR", value_name = "SHARE", value_parser = share)]
     memory_throttling_factor: Option<f64>,
+    /// Use the RuntimeDefault seccomp profile for containers that specify none [default: they are Unconfined]
+    #[arg(long)]
+    seccomp_default: bool,
 }
 
 fn size(text: &str) -> Result<u64, &'static str> {
@@ -44,6 +47,7 @@ impl Settings {
             log_bytes: self.container_log_max_size,
             log_files: self.container_log_max_files,
             memory_throttling: self.memory_throttling_factor,
+            seccomp_default: self.seccomp_default,
         }
     }
 
@@ -62,6 +66,7 @@ impl Settings {
         all.extend(self.device_plugin_dir.as_ref().map(|dir| format!("--device-plugin-dir={}", dir.display())));
         all.extend(self.cdi_spec_dir.iter().map(|dir| format!("--cdi-spec-dir={}", dir.display())));
         all.extend(self.memory_throttling_factor.map(|share| format!("--memory-throttling-factor={share}")));
+        all.extend(self.seccomp_default.then(|| "--seccomp-default".to_owned()));
         all
     }
 }

@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn the_agent_is_told_what_the_server_was_told() {
-        let typed = "skiff server --name m --advertise 192.0.2.1 --listen 0.0.0.0:7443 --data-dir /d --overlay vxlan --mtu 1400 --dns-upstream ::1 --dns-upstream corp=192.0.2.9:54 --pod-pids-limit 77 \
+        let typed = "skiff server --name m --advertise 192.0.2.1 --listen 0.0.0.0:7443 --data-dir /d --overlay vxlan --mtu 1400 --dns-upstream ::1 --dns-upstream corp=192.0.2.9:54 --pod-pids-limit 77 --seccomp-default \
             --allowed-unsafe-sysctls kernel.msg*,net.core.somaxconn --insecure-registry a:1 --insecure-registry b:2 \
             --ingress-http-port 8080 --ingress-https-port 0 --registry-ca c:3=ca.crt --image-credential-provider-config /p.yaml --image-credential-provider-bin-dir /p \
             --eviction-hard memory.available<1Gi --system-reserved cpu=250m --eviction-pressure-transition-period 7s --image-gc-high-threshold 90";
@@ -127,6 +127,7 @@ mod tests {
         assert_eq!(agent.allowed_unsafe_sysctls, ["kernel.msg*", "net.core.somaxconn"]);
         assert_eq!(agent.registries.hosts.insecure, ["a:1", "b:2"]);
         assert_eq!(agent.registries, server.registries);
+        assert!(agent.settings.bounds().seccomp_default);
         assert_eq!((agent.ingress.http, agent.ingress.https), (Some(8080), None));
         assert_eq!(agent.pressure.eviction_hard.to_string(), "memory.available<1Gi");
         assert_eq!(agent.pressure.reserved.cpu_millis, 250);

@@ -18,7 +18,8 @@ pub fn stays_inside(local: &Local) -> anyhow::Result<()> {
         "echo the-word-of-the-victim > /tmp/word; sleep 1000",
         "env: [{name: TEST_POD, value: victim}]",
     )?;
-    busybox::pod(local, "attacker", "sleep 1000", "")?;
+    // Without a profile, user namespaces are open to a container, as in Kubernetes.
+    busybox::pod(local, "attacker", "sleep 1000", "securityContext: {seccompProfile: {type: RuntimeDefault}}")?;
     // Each line must say `no`: what comes after && is what must not happen. The first says that the shell works.
     let attempts = [
         ("a shell", "false && echo reached || echo no"),

@@ -12,6 +12,7 @@ use crate::desired::{Desired, PodEvent, Report};
 use crate::events::{Events, Occurrence};
 use crate::life::addresses::Addresses;
 use crate::life::allocation::Ledger;
+use crate::life::fit::Occupancy;
 use crate::life::lease::{Keeper, Lease};
 use crate::pressure::conditions::Strain;
 use crate::pressure::config::PressureConfig;
@@ -22,7 +23,7 @@ use crate::spec::resources::NodeCapacity;
 use crate::spec::translate::identity;
 use crate::storage::files::Resolver;
 use crate::storage::volumes::Places;
-use crate::traits::{ImageSource, PodIdentity, PodNetwork, RuntimeClasses, TokenSource};
+use crate::traits::{ImageSource, NodeSource, PodIdentity, PodNetwork, RuntimeClasses, TokenSource};
 
 /// Where things are and what the node is.
 #[derive(Debug, Clone)]
@@ -49,6 +50,8 @@ pub struct PodsConfig {
     pub cluster_domain: String,
     /// What the node can give.
     pub capacity: NodeCapacity,
+    /// Most pods that the node admits.
+    pub max_pods: u32,
     /// Most processes and threads in a pod; 0 for no limit.
     pub pod_pids_max: u64,
     /// What every container is held to.
@@ -66,6 +69,8 @@ pub struct PodsDeps {
     pub runtime: Runtime,
     /// What pods mean by their `runtimeClassName`.
     pub classes: Arc<dyn RuntimeClasses>,
+    /// Labels and extended resources, for admission.
+    pub node: Arc<dyn NodeSource>,
     /// What device plugins offer.
     pub devices: skiff_devices::Devices,
     /// What drivers have prepared for ResourceClaims.
@@ -94,6 +99,8 @@ pub struct Context {
     pub reports: mpsc::Sender<Report>,
     /// What the pods have of the node.
     pub ledger: watch::Sender<Ledger>,
+    /// The pods that count for admission.
+    pub occupancy: Occupancy,
     /// What the node is short of, and who has to go for it.
     pub strain: watch::Sender<Strain>,
     /// What events were told lately.

@@ -17,6 +17,8 @@
 //! Deliberately absent: the API, its streams, and any knowledge of other nodes.
 
 mod actor;
+#[cfg(test)]
+mod bounded_memory;
 mod caught;
 mod context;
 mod desired;
@@ -48,7 +50,7 @@ pub use spec::bounds::Bounds;
 pub use spec::critical::is_static;
 pub use spec::fields::Situation;
 pub use spec::resources::{NodeCapacity, qos_class};
-pub use steps::images::RegistryImages;
+pub use steps::images::{ImageLocks, RegistryImages};
 pub use storage::disk_usage::DiskUsage;
 pub use storage::files::Resolver;
 pub use storage::volumes::claim as claim_of;
@@ -57,6 +59,6 @@ pub use streams::relay::{ExecStream, Output};
 pub use streams::visible::{Directory, VisibleContainer, VisiblePod};
 pub use streams::{ExecRequest, LogRequest, StreamError};
 pub use traits::{
-    EnsuredImage, HostPort, ImageError, ImageSource, PodIdentity, PodNetwork, PullPolicy, RuntimeClasses, TokenRequest,
-    TokenSource,
+    EnsuredImage, HostPort, ImageError, ImageSource, NodeSource, PodIdentity, PodNetwork, PullPolicy, RuntimeClasses,
+    TokenRequest, TokenSource,
 };

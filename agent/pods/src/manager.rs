@@ -52,6 +52,7 @@ impl Pods {
             desired,
             reports,
             ledger: watch::Sender::new(Ledger::default()),
+            occupancy: Arc::default(),
             strain: watch::Sender::new(Strain::default()),
             events: Mutex::default(),
         });

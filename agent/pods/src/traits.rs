@@ -174,3 +174,9 @@ pub trait ImageSource: Send + Sync + 'static {
         progress: watch::Sender<Progress>,
     ) -> BoxFuture<'static, Result<EnsuredImage, ImageError>>;
 }
+
+/// This node's own Node object.
+pub trait NodeSource: Send + Sync + 'static {
+    /// Reads it from the API.
+    fn node(&self) -> BoxFuture<'static, Result<k8s_openapi::api::core::v1::Node, String>>;
+}

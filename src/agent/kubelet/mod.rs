@@ -72,14 +72,15 @@ struct Inner {
 }
 
 /// What the node's pods are held to, as a kubelet's configuration says it.
-pub fn settings(config: &PodsConfig, max_pods: u32) -> Value {
+pub fn settings(config: &PodsConfig) -> Value {
     let pressure = &config.pressure;
     json!({"kubeletconfig": {
         "kind": "KubeletConfiguration",
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "clusterDomain": config.cluster_domain,
         "clusterDNS": config.cluster_dns,
-        "maxPods": max_pods,
+        "maxPods": config.max_pods,
+        "seccompDefault": config.bounds.seccomp_default,
         "containerLogMaxSize": config.bounds.log_bytes.to_string(),
         "containerLogMaxFiles": config.bounds.log_files,
         "evictionSoft": pressure.eviction_soft.thresholds.texts().collect::<HashMap<_, _>>(),

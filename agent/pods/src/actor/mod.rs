@@ -3,6 +3,7 @@
 //! It owns the pod's state alone. Everything slow runs in tasks of its own that come back with an [`Event`]; nothing in
 //! here waits for a process, an image or a network. So a pod that hangs hurts nobody, and a deletion is heard at once.
 
+mod admission;
 mod disruption;
 mod fencing;
 mod outcome;
@@ -25,18 +26,19 @@ use crate::context::{Context, now_ms};
 use crate::life::addresses::Addresses;
 use crate::life::allocation::Share;
 use crate::life::backoff::Backoff;
+use crate::life::fit::{Footprint, Occupant};
 use crate::life::lease;
 use crate::life::observed::{ContainerObserved, End, Observed, Sandbox, Stage, Volumes, container_id};
 use crate::life::plan::{Action, PodState, plan};
 use crate::life::recall::recall;
 use crate::life::record::Record;
+use crate::life::resize::{POD, as_given, is_given};
 use crate::objects::Key;
 use crate::pressure::conditions::Strain;
 use crate::probes::probe::{self, News};
-use crate::spec::admit;
 use crate::spec::critical::is_static;
 use crate::spec::ephemeral;
-use crate::spec::huge_pages;
+use crate::spec::resources::{containers, with_pod_limits};
 use crate::spec::translate::{PodPaths, identity, stop_signal};
 use crate::steps::kill::{Killer, LEAST_AFTER_HOOK};
 use crate::steps::start::{StartError, Started, Starter, target};
@@ -54,6 +56,9 @@ const SETUP_FIRST_MS: u64 = 500;
 const SETUP_LONGEST_MS: u64 = 122_000;
 /// Until a container whose configuration lacks something is tried again, unless the objects change before.
 const CONFIG_RETRY_MS: u64 = 5_000;
+/// From a change of an image to the stop of its container. A kubelet reports the stop a second or more later, and clients that patch a pod and read it
+/// back rely on finding it still ready.
+const REPLACE_AFTER_MS: u64 = 1_500;
 
 /// The level as far as one pod is concerned.
 #[derive(Debug, Clone, Default)]
@@ -122,6 +127,10 @@ pub struct Actor {
     saved: Option<Observed>,
     /// What the pod has of the node.
     share: Share,
+    /// Its entry among the admitted pods.
+    occupant: Occupant,
+    /// When a container whose image was changed may be stopped.
+    replace_ms: u64,
     /// When limits that could not be put in force are tried again.
     resize_retry_ms: u64,
     /// When files want to be written again for their tokens.
@@ -156,6 +165,7 @@ impl Actor {
                 Some(End { failed, reason: written.reason.clone().unwrap_or_default(), message: String::new() });
         }
         let share = Share::new(&ctx.ledger, identity(&current.pod).uid);
+        let occupant = Occupant::new(ctx.occupancy.clone(), identity(&current.pod).uid);
         let strain = ctx.strain.subscribe();
         Actor {
             ctx,
@@ -174,6 +184,8 @@ impl Actor {
             told: false,
             saved: None,
             share,
+            occupant,
+            replace_ms: 0,
             resize_retry_ms: 0,
             renew_ms: u64::MAX,
             stopping_since_ms: None,
@@ -206,6 +218,10 @@ impl Actor {
         }
         actor.resume(alive);
         actor.outlive_shutdown();
+        if actor.observed.end.is_none() {
+            // Before any new pod is checked against it.
+            actor.occupant.set(Footprint::of(&as_given(actor.pod(), &actor.observed.given)));
+        }
         actor
     }
 
@@ -273,7 +289,7 @@ impl Actor {
             if self.observed.cleaned {
                 return;
             }
-            let retry_ms = Some(self.resize_retry_ms).filter(|at_ms| *at_ms > now);
+            let retry_ms = [self.resize_retry_ms, self.replace_ms].into_iter().filter(|at_ms| *at_ms > now);
             let wake_ms = plan.wake_ms.into_iter().chain(retry_ms).fold(self.renew_ms, u64::min);
             let waits_for_room = self.observed.resize.pending.is_some();
             tokio::select! {
@@ -298,33 +314,14 @@ impl Actor {
         }
     }
 
-    /// A pod of which nothing has run yet may be refused altogether.
-    async fn admit(&mut self) {
-        if self.made.is_some() || self.observed.end.is_some() || self.pod().metadata.deletion_timestamp.is_some() {
-            return;
-        }
-        let host = admit::Host::read();
-        let pressure = self.strain.borrow().pressure;
-        let refusal = admit::refusal(self.pod(), &self.ctx.config.allowed_unsafe_sysctls, host);
-        // That something of it has run may be only the word of its status, which opens no door.
-        if refusal.is_none() && !self.observed.containers.is_empty() {
-            return;
-        }
-        let refusal = refusal.or_else(|| huge_pages::refusal(self.pod(), self.ctx.deps.runtime.huge_pages()));
-        if let Some(end) = refusal.or_else(|| self.comes_too_late()).or_else(|| pressure.refusal(self.pod())) {
-            self.act(Action::End(end), now_ms()).await;
-            return;
-        }
-        for ignored in admit::ignored(self.pod(), host) {
-            self.event(None, true, "IgnoredField", ignored.into()).await;
-        }
-    }
-
     fn take_input(&mut self) {
         let next = self.input.borrow_and_update().clone();
         let objects_changed = next.objects != self.current.objects;
         let labels_changed = next.pod.metadata.labels != self.current.pod.metadata.labels
             || next.pod.metadata.annotations != self.current.pod.metadata.annotations;
+        if containers(&next.pod).map(|one| &one.image).ne(containers(self.pod()).map(|one| &one.image)) {
+            self.replace_ms = now_ms() + REPLACE_AFTER_MS;
+        }
         self.current = next;
         recall(&self.current.pod, &mut self.observed, now_ms());
         if objects_changed {
@@ -350,6 +347,15 @@ impl Actor {
 
     fn pod(&self) -> &Arc<Pod> {
         &self.current.pod
+    }
+
+    /// The pod with the resources that the node has granted, which differ from its spec while a resize is pending.
+    fn pod_as_given(&self) -> Arc<Pod> {
+        if is_given(self.pod(), &self.observed.given) {
+            self.pod().clone()
+        } else {
+            Arc::new(as_given(self.pod(), &self.observed.given))
+        }
     }
 
     fn key(&self) -> Key {
@@ -413,6 +419,7 @@ impl Actor {
                 let left = self.grace_left(&name, grace_seconds, now);
                 self.kill(&name, left, None).await;
             }
+            Action::Replace { .. } if now < self.replace_ms => {}
             Action::Replace { name, grace_seconds } => {
                 let message = format!("Container {name} definition changed, will be restarted");
                 self.kill(&name, grace_seconds, Some(message)).await;
@@ -442,7 +449,8 @@ impl Actor {
 
     fn create_sandbox(&mut self) {
         self.observed.sandbox = Sandbox::Creating;
-        let (ctx, pod, paths, sender) = (self.ctx.clone(), self.pod().clone(), self.paths.clone(), self.sender.clone());
+        let (ctx, pod, paths, sender) =
+            (self.ctx.clone(), self.pod_as_given(), self.paths.clone(), self.sender.clone());
         let keeper = lease::request(&pod).map(|_| ctx.keeper(&pod));
         tokio::spawn(async move {
             if let Some(keeper) = keeper
@@ -538,9 +546,10 @@ impl Actor {
     fn start(&mut self, name: &str, now: u64) {
         let (Some(mut container), Some(made)) = (self.container(name), self.made.clone()) else { return };
         let given = self.observed.given.get(name).cloned();
-        container.resources.clone_from(&given);
+        let whole = self.observed.given.get(POD).cloned();
+        container.resources = given.as_ref().map(|own| with_pod_limits(own, whole.as_ref()));
         let seen = self.seen(name);
-        seen.resources = given;
+        (seen.resources, seen.inherited) = (given, whole);
         let replaced = std::mem::take(&mut seen.replaced);
         if let Stage::Exited(exit) = &seen.stage {
             seen.last = Some(exit.clone());
@@ -560,7 +569,7 @@ impl Actor {
         let live = Live::default();
         let starter = Starter {
             ctx: self.ctx.clone(),
-            pod: self.pod().clone(),
+            pod: self.pod_as_given(),
             paths: self.paths.clone(),
             made,
             ip: self.observed.ip.clone(),

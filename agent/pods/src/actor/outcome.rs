@@ -13,9 +13,13 @@ use crate::life::plan::EVICTED;
 use crate::life::restart::{restarts, start_over};
 use crate::pressure::excess::tell_of_forks;
 use crate::probes::probe::{Kind, News};
+use crate::spec::resources::containers;
 use crate::spec::translate::identity;
 use crate::steps::start::{StartError, Started};
 use crate::streams::logs::last_words;
+
+/// Termination messages of all containers of a pod together, as with a kubelet.
+const MESSAGES_BYTES_MAX: usize = 12 << 10;
 
 impl Actor {
     /// Folds the runtime's state into what is known: exits, and the loss of the whole sandbox.
@@ -119,12 +123,14 @@ impl Actor {
             .container(name)
             .is_some_and(|c| c.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"));
         let log = (fallback && ended.exit_code != 0).then(|| self.paths.log(name, attempt));
+        let mut message = last_words(&self.paths.termination(name, attempt), log.as_deref());
+        message.truncate(message.floor_char_boundary(MESSAGES_BYTES_MAX / containers(self.pod()).count().max(1)));
         Exit {
             id: ended.id.clone(),
             code: ended.exit_code,
             signal: ended.signal,
             reason: reason.into(),
-            message: last_words(&self.paths.termination(name, attempt), log.as_deref()),
+            message,
             started_ms: ended.started_ms,
             finished_ms: ended.finished_ms,
         }
@@ -286,6 +292,9 @@ impl Actor {
             News::Failed(kind, why) => {
                 let message = format!("{} probe failed: {why}", kind.word());
                 self.event(Some(name), true, "Unhealthy", message).await;
+            }
+            News::Warning(kind, why) => {
+                self.event(Some(name), true, "ProbeWarning", format!("{} probe warning: {why}", kind.word())).await;
             }
             News::Dead(kind, grace) => {
                 let own = self.pod().spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);

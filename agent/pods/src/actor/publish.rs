@@ -24,6 +24,10 @@ impl Actor {
         }
         let situation = self.ctx.situation(self.observed.shown_ip.as_ref());
         let status = status(self.pod(), &self.observed, &situation, &self.reported, now);
+        if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
+            // The scheduler may hand out its resources as soon as it sees this status.
+            self.occupant.release();
+        }
         let changed = status != self.reported;
         if changed || self.saved.as_ref() != Some(&self.observed) {
             self.save(status.clone());
@@ -69,6 +73,7 @@ impl Actor {
                 log: log(newest),
                 previous: log(newest.and_then(|newest| newest.checked_sub(1))),
                 tty: container.tty.unwrap_or(false),
+                stdin_once: container.stdin_once.unwrap_or(false),
                 lives: running || (again && self.pod().metadata.deletion_timestamp.is_none()),
             }
         };

@@ -4,10 +4,11 @@ use k8s_openapi::api::core::v1::ResourceRequirements as Amounts;
 
 use super::Actor;
 use crate::life::allocation::Requests;
+use crate::life::fit::Footprint;
 use crate::life::observed::{Resize, Stage, container_id};
 use crate::life::plan::grace_seconds;
-use crate::life::resize::{as_given, is_given, message, wanted, wants_restart};
-use crate::spec::resources::{kernel_resources, pod_resources};
+use crate::life::resize::{POD, as_given, is_given, message, wanted, wants_restart};
+use crate::spec::resources::{kernel_resources, pod_level, pod_resources, with_pod_limits};
 
 /// Until limits that could not be put in force are tried again.
 const RETRY_MS: u64 = 10_000;
@@ -21,6 +22,11 @@ impl Actor {
         if self.observed.given.is_empty() {
             self.observed.given = wanted(self.pod());
         }
+        if self.observed.in_force.is_empty() {
+            // Records of earlier releases have no pod-level resources.
+            self.observed.given.extend(pod_level(&self.current.pod).map(|whole| (POD.to_owned(), whole.clone())));
+            self.observed.in_force = self.observed.given.clone();
+        }
         for (name, seen) in &mut self.observed.containers {
             // An earlier agent that did not note it knew no resize.
             if seen.resources.is_none() {
@@ -29,6 +35,7 @@ impl Actor {
         }
         let pod = as_given(self.pod(), &self.observed.given);
         self.share.set(Requests::of(&pod));
+        self.occupant.set(Footprint::of(&pod));
         if let Some(Err(error)) = self.made.as_ref().map(|made| made.weigh(pod_resources(&pod).cpu_shares)) {
             tracing::warn!("count a pod in its class of service: {error}");
         }
@@ -46,8 +53,21 @@ impl Actor {
             self.ask().await;
         }
         if self.observed.resize.progress.is_some() && self.resize_retry_ms <= now {
-            self.enforce(now).await;
-            self.settle().await;
+            match self.enforce().await.and_then(|()| self.settle()) {
+                Ok(true) => {
+                    self.observed.resize.progress = None;
+                    let pod = as_given(self.pod(), &self.observed.given);
+                    self.event(None, false, "ResizeCompleted", message(&pod, "Pod resize completed", "")).await;
+                }
+                Ok(false) => {}
+                Err(why) => {
+                    self.resize_retry_ms = now + RETRY_MS;
+                    if self.observed.resize.progress.as_ref() != Some(&why) {
+                        self.event(None, true, "ResizeError", message(self.pod(), "Pod resize error", &why)).await;
+                    }
+                    self.observed.resize.progress = Some(why);
+                }
+            }
         }
     }
 
@@ -58,6 +78,7 @@ impl Actor {
         match &refusal {
             None => {
                 self.observed.given = wanted(self.pod());
+                self.occupant.set(Footprint::of(self.pod()));
                 self.observed.resize.progress = Some(String::new());
                 self.resize_retry_ms = 0;
                 self.event(None, false, "ResizeStarted", message(self.pod(), "Pod resize started", "")).await;
@@ -72,16 +93,18 @@ impl Actor {
     }
 
     /// Puts what was given in force, container by container.
-    async fn enforce(&mut self, now: u64) {
-        let spec = self.pod().spec.clone().unwrap_or_default();
-        let mut failed = None;
+    async fn enforce(&mut self) -> Result<(), String> {
+        self.widen_pod()?;
+        let (spec, whole) = (self.pod().spec.clone().unwrap_or_default(), self.observed.given.get(POD).cloned());
+        let mut result = Ok(());
         for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
-            let given = self.observed.given.get(&container.name).cloned().unwrap_or_default();
+            let own = self.observed.given.get(&container.name).cloned().unwrap_or_default();
             let Some(seen) = self.observed.containers.get_mut(&container.name) else { continue };
-            let has = seen.resources.clone().unwrap_or_default();
-            if has == given || !matches!(seen.stage, Stage::Running { killing: false, .. }) {
+            if !matches!(seen.stage, Stage::Running { killing: false, .. }) {
                 continue;
             }
+            let has = with_pod_limits(&seen.resources.clone().unwrap_or_default(), seen.inherited.as_ref());
+            let given = with_pod_limits(&own, whole.as_ref());
             if wants_restart(container, &has, &given) {
                 seen.replaced = true;
                 let why = format!("Container {} resize requires restart", container.name);
@@ -89,51 +112,69 @@ impl Actor {
                 continue;
             }
             let id = container_id(&container.name, seen.attempt);
-            match self.limit(&container.name, &id, &has, &given) {
-                Ok(()) => self.seen(&container.name).resources = Some(given),
-                Err(why) => failed = Some(why),
+            let limited = if has == given { Ok(()) } else { self.limit(&container.name, &id, &has, &given) };
+            if limited.is_ok() {
+                let seen = self.seen(&container.name);
+                (seen.resources, seen.inherited) = (Some(own), whole.clone());
             }
+            result = result.and(limited);
         }
-        if let Some(why) = failed {
-            self.resize_retry_ms = now + RETRY_MS;
-            if self.observed.resize.progress.as_ref() != Some(&why) {
-                let text = message(self.pod(), "Pod resize error", &why);
-                self.event(None, true, "ResizeError", text).await;
-            }
-            self.observed.resize.progress = Some(why);
-        }
+        result
     }
 
-    /// Gives a running container other limits, and its pod the weight that goes with them.
+    /// Raises the pod's limits ahead of its containers': with cgroup v1, a child's CPU quota cannot exceed its parent's.
+    fn widen_pod(&self) -> Result<(), String> {
+        let Some(made) = &self.made else { return Ok(()) };
+        let [old, mut new] =
+            [&self.observed.in_force, &self.observed.given].map(|all| pod_resources(&as_given(self.pod(), all)));
+        // Zero is no limit.
+        new.cpu_quota_us =
+            if old.cpu_quota_us.min(new.cpu_quota_us) == 0 { 0 } else { old.cpu_quota_us.max(new.cpu_quota_us) };
+        new.memory_bytes =
+            if old.memory_bytes.min(new.memory_bytes) == 0 { 0 } else { old.memory_bytes.max(new.memory_bytes) };
+        made.resize(&new).map_err(|error| error.to_string())
+    }
+
+    /// Gives a running container other limits.
     fn limit(&self, name: &str, id: &str, has: &Amounts, given: &Amounts) -> Result<(), String> {
         let Some(made) = &self.made else { return Err("the pod has no sandbox".into()) };
         let (before, mut limits) = (kernel_resources(has), kernel_resources(given));
         limits.memory_high_bytes = self.ctx.config.bounds.memory_high_bytes(given, self.ctx.config.capacity);
-        let decreases =
-            limits.memory_bytes > 0 && (before.memory_bytes == 0 || limits.memory_bytes < before.memory_bytes);
-        let used = if decreases { made.container_stats(id).memory_bytes } else { 0 };
-        // The kernel would kill for it.
-        if decreases && used >= limits.memory_bytes {
-            return Err(format!(
-                "cannot decrease memory limits: attempting to set container {name:?} memory limit ({}) below current usage ({used})",
-                limits.memory_bytes
-            ));
-        }
-        made.resize_container(id, &limits).map_err(|error| error.to_string())?;
-        let pod = as_given(self.pod(), &self.observed.given);
-        made.resize(&pod_resources(&pod)).map_err(|error| error.to_string())
+        let used = made.container_stats(id).memory_bytes;
+        check_decrease(&format!("container {name:?}"), before.memory_bytes, limits.memory_bytes, used)?;
+        made.resize_container(id, &limits).map_err(|error| error.to_string())
     }
 
-    /// Says that a resize is done, once everything that runs has what it was given.
-    async fn settle(&mut self) {
+    /// Gives the pod its final limits once every running container has its own. True when the resize is complete.
+    fn settle(&mut self) -> Result<bool, String> {
+        let given = &self.observed.given;
         let done = self.observed.containers.iter().all(|(name, seen)| match &seen.stage {
+            _ if !given.contains_key(name) => true,
             Stage::Starting => false,
-            Stage::Running { killing, .. } => !killing && seen.resources.as_ref() == self.observed.given.get(name),
+            Stage::Running { killing, .. } => {
+                !killing && (seen.resources.as_ref(), seen.inherited.as_ref()) == (given.get(name), given.get(POD))
+            }
             _ => !seen.replaced,
         });
-        if done && self.observed.resize.progress.take().is_some() {
-            let pod = as_given(self.pod(), &self.observed.given);
-            self.event(None, false, "ResizeCompleted", message(&pod, "Pod resize completed", "")).await;
+        if !done {
+            return Ok(false);
         }
+        if let Some(made) = &self.made {
+            let [old, new] = [&self.observed.in_force, given].map(|all| pod_resources(&as_given(self.pod(), all)));
+            check_decrease("pod", old.memory_bytes, new.memory_bytes, made.stats().memory_bytes)?;
+            made.resize(&new).map_err(|error| error.to_string())?;
+        }
+        self.observed.in_force = given.clone();
+        Ok(true)
     }
+}
+
+/// The kernel would kill to reach a memory limit below the usage. Zero is no limit.
+fn check_decrease(what: &str, before: u64, limit: u64, used: u64) -> Result<(), String> {
+    if limit > 0 && (before == 0 || limit < before) && used >= limit {
+        return Err(format!(
+            "cannot decrease memory limits: attempting to set {what} memory limit ({limit}) below current usage ({used})"
+        ));
+    }
+    Ok(())
 }

@@ -3,6 +3,7 @@
 pub mod addresses;
 pub mod allocation;
 pub mod backoff;
+pub mod fit;
 pub mod lease;
 pub mod observed;
 pub mod plan;

@@ -27,6 +27,9 @@ pub struct Observed {
     /// What the node has given to each container, by name: what the object asked for when there was room for it.
     #[serde(default)]
     pub given: BTreeMap<String, ResourceRequirements>,
+    /// What was given when the last resize was completed, or when the pod was admitted.
+    #[serde(default)]
+    pub in_force: BTreeMap<String, ResourceRequirements>,
     /// A change of that which is not done.
     #[serde(default)]
     pub resize: Resize,
@@ -132,6 +135,9 @@ pub struct ContainerObserved {
     /// What is in force for the newest instance; none for containers that ask for nothing ever.
     #[serde(default)]
     pub resources: Option<ResourceRequirements>,
+    /// The pod-level resources whose limits the newest instance has inherited.
+    #[serde(default)]
+    pub inherited: Option<ResourceRequirements>,
     /// It was stopped for another instance, which follows at once whatever the restart policy says.
     #[serde(default)]
     pub replaced: bool,

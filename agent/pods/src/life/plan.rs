@@ -215,6 +215,7 @@ fn containers(plan: &mut Plan, spec: &PodSpec, observed: &Observed, now_ms: u64)
     for container in spec.init_containers.iter().flatten() {
         let state = seen(container);
         if is_sidecar(container) {
+            replace_if_changed(plan, spec, container, state);
             start(plan, &container.name);
             if !began && !state.started {
                 return;
@@ -237,15 +238,18 @@ fn containers(plan: &mut Plan, spec: &PodSpec, observed: &Observed, now_ms: u64)
         return;
     }
     for container in &spec.containers {
-        let state = seen(container);
-        let changed = container.image.as_ref().is_some_and(|image| *image != state.image);
-        if changed && matches!(state.stage, Stage::Running { killing: false, .. }) {
-            let grace_seconds = spec.termination_grace_period_seconds.unwrap_or(30).max(0) as u64;
-            plan.actions.push(Action::Replace { name: container.name.clone(), grace_seconds });
-        }
+        replace_if_changed(plan, spec, container, seen(container));
         start(plan, &container.name);
     }
     over(plan, spec, observed);
+}
+
+fn replace_if_changed(plan: &mut Plan, spec: &PodSpec, container: &Container, state: &ContainerObserved) {
+    let changed = container.image.as_ref().is_some_and(|image| *image != state.image);
+    if changed && matches!(state.stage, Stage::Running { killing: false, .. }) {
+        let grace_seconds = spec.termination_grace_period_seconds.unwrap_or(30).max(0) as u64;
+        plan.actions.push(Action::Replace { name: container.name.clone(), grace_seconds });
+    }
 }
 
 /// A pod whose main containers have all ended for good is over.

@@ -5,30 +5,32 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use serde::Serialize;
 
-use crate::spec::resources::amount;
+use crate::spec::resources::{amount, containers, pod_level};
 
-/// CPU, memory and the rest by container; ephemeral containers have none.
+/// Resources by container name, and the pod-level ones under [`POD`]. Ephemeral containers have none.
 pub type ByContainer = BTreeMap<String, ResourceRequirements>;
 
-fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
-    pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()))
-}
+/// The key of the pod-level resources: no container has an empty name.
+pub const POD: &str = "";
 
 /// What the pod's object asks for.
 pub fn wanted(pod: &Pod) -> ByContainer {
-    containers(pod).map(|one| (one.name.clone(), one.resources.clone().unwrap_or_default())).collect()
+    let own = containers(pod).map(|one| (one.name.clone(), one.resources.clone().unwrap_or_default()));
+    own.chain(pod_level(pod).map(|whole| (POD.to_owned(), whole.clone()))).collect()
 }
 
 /// Whether that is what it has been given.
 pub fn is_given(pod: &Pod, given: &ByContainer) -> bool {
     let nothing = ResourceRequirements::default();
-    containers(pod).all(|one| given.get(&one.name) == Some(one.resources.as_ref().unwrap_or(&nothing)))
+    given.get(POD) == pod_level(pod)
+        && containers(pod).all(|one| given.get(&one.name) == Some(one.resources.as_ref().unwrap_or(&nothing)))
 }
 
 /// The pod as if it asked for what it has been given.
 pub fn as_given(pod: &Pod, given: &ByContainer) -> Pod {
     let mut pod = pod.clone();
-    if let Some(spec) = &mut pod.spec {
+    if let Some(spec) = pod.spec.as_mut().filter(|_| !given.is_empty()) {
+        spec.resources = given.get(POD).cloned();
         for one in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
             one.resources = given.get(&one.name).cloned().or(one.resources.take());
         }
@@ -59,6 +61,8 @@ pub fn message(pod: &Pod, what: &str, error: &str) -> String {
         #[serde(skip_serializing_if = "Vec::is_empty")]
         init_containers: Vec<One<'a>>,
         containers: Vec<One<'a>>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        resources: Option<&'a ResourceRequirements>,
         generation: i64,
         #[serde(skip_serializing_if = "str::is_empty")]
         error: &'a str,
@@ -70,6 +74,7 @@ pub fn message(pod: &Pod, what: &str, error: &str) -> String {
     let all = All {
         init_containers: spec.init_containers.iter().flatten().map(one).collect(),
         containers: spec.containers.iter().map(one).collect(),
+        resources: spec.resources.as_ref(),
         generation: pod.metadata.generation.unwrap_or(0),
         error,
     };

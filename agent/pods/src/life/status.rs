@@ -3,20 +3,25 @@
 //! Phases, conditions, reasons and their words are those that people and tools know from the kubelet. A condition keeps
 //! the time of its last change as long as its value stays.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::{
     Container, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus,
-    HostIP, Pod, PodCondition, PodIP, PodSpec, PodStatus, VolumeMount, VolumeMountStatus,
+    HostIP, Pod, PodCondition, PodIP, PodSpec, PodStatus, ResourceRequirements, VolumeMount, VolumeMountStatus,
 };
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use skiff_api::fencing::LEASED;
 
 use crate::life::observed::{ContainerObserved, Exit, Observed, Resize, Sandbox, Stage, container_id};
 use crate::life::plan::initialized;
+use crate::life::resize::{as_given, is_given};
 use crate::life::restart::{all_again_ms, is_sidecar, restarts};
 use crate::spec::ephemeral;
 use crate::spec::fields::Situation;
-use crate::spec::resources::qos_class;
+use crate::spec::resources::{pod_limits, pod_requests, qos_class};
 use crate::spec::translate::identity;
 use crate::traits::PodIdentity;
 
@@ -57,11 +62,12 @@ pub fn status(pod: &Pod, observed: &Observed, situation: &Situation, before: &Po
                     && pod.metadata.deletion_timestamp.is_none()
             };
             let status = container_status(&id, container, seen, &again, has_init, init);
-            let given = observed.given.get(&container.name).filter(|_| status.allocated_resources.is_some());
-            ContainerStatus {
-                allocated_resources: given.map_or(status.allocated_resources.clone(), |given| given.requests.clone()),
-                ..status
-            }
+            let Some(given) = observed.given.get(&container.name).filter(|_| status.container_id.is_some()) else {
+                return status;
+            };
+            // A container that is not running will have what it was given.
+            let resources = status.resources.or_else(|| Some(given.clone()));
+            ContainerStatus { allocated_resources: given.requests.clone(), resources, ..status }
         };
         containers.iter().map(each).collect()
     };
@@ -80,6 +86,7 @@ pub fn status(pod: &Pod, observed: &Observed, situation: &Situation, before: &Po
         observed_generation: pod.metadata.generation,
         ..PodStatus::default()
     };
+    (status.allocated_resources, status.resources) = pod_resources(pod, observed);
     if let Some(end) = &observed.end {
         status.reason = Some(end.reason.clone()).filter(|reason| !reason.is_empty());
         status.message = Some(end.message.clone()).filter(|message| !message.is_empty() && status.reason.is_some());
@@ -99,6 +106,22 @@ pub fn status(pod: &Pod, observed: &Observed, situation: &Situation, before: &Po
     status.init_container_statuses = Some(init_containers).filter(|list| !list.is_empty());
     status.ephemeral_container_statuses = ephemeral_statuses(&id, spec, observed);
     status
+}
+
+/// The requests that the node has set aside for the whole pod, and the resources that are in force.
+fn pod_resources(pod: &Pod, observed: &Observed) -> (Option<BTreeMap<String, Quantity>>, Option<ResourceRequirements>) {
+    if observed.given.is_empty() {
+        return (None, None);
+    }
+    let some = |list: BTreeMap<String, Quantity>| Some(list).filter(|list| !list.is_empty());
+    let with = |all| if is_given(pod, all) { Cow::Borrowed(pod) } else { Cow::Owned(as_given(pod, all)) };
+    let in_force = with(&observed.in_force);
+    let resources = ResourceRequirements {
+        requests: some(pod_requests(&in_force)),
+        limits: some(pod_limits(&in_force)),
+        claims: None,
+    };
+    (some(pod_requests(&with(&observed.given))), Some(resources))
 }
 
 /// Nobody waits for one of these to be ready or started.

@@ -3,36 +3,19 @@
 //! Used by probes and by lifecycle hooks. Network looks start inside the pod's network namespace and go to the pod's
 //! address, so they see what clients see and work without any route from the node.
 
-use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::Request;
-use hyper_util::rt::TokioIo;
-use k8s_openapi::api::core::v1::{Container, HTTPGetAction, Probe};
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use skiff_runtime::{ExecSpec, Pod as RuntimePod};
+use k8s_openapi::api::core::v1::{Container, Probe};
+use skiff_runtime::ExecSpec;
 use tokio::io::AsyncReadExt;
-use tokio::net::lookup_host;
 
-use crate::probes::netns;
+use crate::probes::http::Get;
+use crate::probes::target::{OUTPUT_BYTES_MAX, Target, connect, port};
+use crate::spec::budget::Budget;
 
-/// As much of an answer as a message shows.
-const OUTPUT_BYTES_MAX: usize = 10 * 1024;
-
-/// Where a container can be looked at.
-#[derive(Clone)]
-pub struct Target {
-    /// The runtime's pod.
-    pub pod: RuntimePod,
-    /// The runtime's container.
-    pub container_id: String,
-    /// The pod's address.
-    pub ip: IpAddr,
-    /// The pod's network namespace; none for the host's.
-    pub netns: Option<PathBuf>,
-}
+/// What references may add to the command of an exec probe: the most that Linux takes for one argument.
+const EXPANDED_BYTES_MAX: usize = 128 << 10;
 
 /// What a look is.
 #[derive(Debug, Clone, PartialEq)]
@@ -40,7 +23,7 @@ pub enum Look {
     /// Exit code 0.
     Exec(Vec<String>),
     /// A status from 200 to 399.
-    Http { host: String, port: u16, path: String, tls: bool, headers: Vec<(String, String)> },
+    Http(Get),
     /// A connection.
     Tcp { host: String, port: u16 },
     /// `SERVING`.
@@ -51,10 +34,15 @@ impl Look {
     /// What a probe asks for; ports by name are looked up in the container.
     pub fn of_probe(probe: &Probe, container: &Container) -> Result<Look, String> {
         if let Some(exec) = &probe.exec {
-            return Ok(Look::Exec(exec.command.clone().unwrap_or_default()));
+            // As with a kubelet, only variables with a literal value are expanded.
+            let env =
+                container.env.iter().flatten().map(|one| (one.name.as_str(), one.value.as_deref().unwrap_or_default()));
+            let (env, budget): (BTreeMap<_, _>, _) = (env.collect(), Budget::new("the command", EXPANDED_BYTES_MAX));
+            let words = exec.command.iter().flatten().map(|word| budget.expand(word, |name| env.get(name).copied()));
+            return words.collect::<Result<_, _>>().map(Look::Exec);
         }
         if let Some(get) = &probe.http_get {
-            return Look::http(get, container);
+            return Get::of(get, container).map(Look::Http);
         }
         if let Some(tcp) = &probe.tcp_socket {
             return Ok(Look::Tcp { host: tcp.host.clone().unwrap_or_default(), port: port(&tcp.port, container)? });
@@ -66,32 +54,16 @@ impl Look {
         Err("the probe has no handler".into())
     }
 
-    /// An HTTP request.
-    pub fn http(get: &HTTPGetAction, container: &Container) -> Result<Look, String> {
-        let headers =
-            get.http_headers.iter().flatten().map(|header| (header.name.clone(), header.value.clone())).collect();
-        let path = get.path.clone().filter(|path| !path.is_empty()).unwrap_or_else(|| "/".into());
-        let path = if path.starts_with('/') { path } else { format!("/{path}") };
-        let tls = get.scheme.as_deref().is_some_and(|scheme| scheme.eq_ignore_ascii_case("HTTPS"));
-        Ok(Look::Http {
-            host: get.host.clone().unwrap_or_default(),
-            port: port(&get.port, container)?,
-            path,
-            tls,
-            headers,
-        })
-    }
-
-    /// Looks. The error is what a message shows.
-    pub async fn look(&self, target: &Target, timeout: Duration) -> Result<String, String> {
+    /// Runs the check. A success may come with a warning; the error is the message of a failure.
+    pub async fn look(&self, target: &Target, timeout: Duration) -> Result<Option<String>, String> {
         let look = async {
             match self {
-                Look::Exec(command) => exec(target, command).await,
-                Look::Http { host, port, path, tls, headers } => http(target, host, *port, path, *tls, headers).await,
-                Look::Tcp { host, port } => connect(target, host, *port).await.map(|_| String::new()),
+                Look::Exec(command) => exec(target, command).await.map(|_| None),
+                Look::Http(get) => get.probe(target).await,
+                Look::Tcp { host, port } => connect(target, host, *port).await.map(|_| None),
                 Look::Grpc { port, service } => {
                     let stream = connect(target, "", *port).await?;
-                    crate::probes::health::check(stream, target.ip, *port, service).await
+                    crate::probes::health::check(stream, target.ip, *port, service).await.map(|_| None)
                 }
             }
         };
@@ -104,27 +76,11 @@ impl Look {
     fn name(&self, target: &Target) -> String {
         match self {
             Look::Exec(command) => format!("command {:?} timed out", command.join(" ")),
-            Look::Http { port, path, tls, .. } => {
-                format!("Get \"{}://{}:{port}{path}\"", if *tls { "https" } else { "http" }, target.ip)
-            }
+            Look::Http(get) => get.describe(target),
             Look::Tcp { port, .. } => format!("dial tcp {}:{port}", target.ip),
             Look::Grpc { port, .. } => format!("grpc {}:{port}", target.ip),
         }
     }
-}
-
-fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
-    let number = match port {
-        IntOrString::Int(number) => *number,
-        IntOrString::String(name) => match name.parse() {
-            Ok(number) => number,
-            Err(_) => {
-                let found = container.ports.iter().flatten().find(|port| port.name.as_deref() == Some(name));
-                found.ok_or_else(|| format!("couldn't find port: {name:?}"))?.container_port
-            }
-        },
-    };
-    u16::try_from(number).ok().filter(|port| *port > 0).ok_or_else(|| format!("invalid port number: {number}"))
 }
 
 async fn exec(target: &Target, command: &[String]) -> Result<String, String> {
@@ -150,80 +106,6 @@ async fn exec(target: &Target, command: &[String]) -> Result<String, String> {
     }
 }
 
-/// A connection to the pod, or to another host from inside it. A name, which mostly is `localhost`, is resolved by the node.
-pub async fn connect(target: &Target, host: &str, port: u16) -> Result<tokio::net::TcpStream, String> {
-    let addresses: Vec<_> = match host {
-        "" => vec![SocketAddr::new(target.ip, port)],
-        _ => lookup_host((host, port)).await.map_err(|error| format!("dial tcp: lookup {host}: {error}"))?.collect(),
-    };
-    let mut why = format!("dial tcp: lookup {host}: no such host");
-    for address in addresses {
-        match netns::connect(target.netns.as_deref(), address).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => why = format!("dial tcp {address}: connect: {}", words(&error)),
-        }
-    }
-    Err(why)
-}
-
-fn words(error: &std::io::Error) -> String {
-    match error.kind() {
-        std::io::ErrorKind::ConnectionRefused => "connection refused".into(),
-        _ => error.to_string(),
-    }
-}
-
-async fn http(
-    target: &Target,
-    host: &str,
-    port: u16,
-    path: &str,
-    tls: bool,
-    headers: &[(String, String)],
-) -> Result<String, String> {
-    let stream = connect(target, host, port).await?;
-    let scheme = if tls { "https" } else { "http" };
-    let name = if host.is_empty() { target.ip.to_string() } else { host.to_owned() };
-    let name = if name.contains(':') { format!("[{name}]") } else { name };
-    let mut request = Request::get(path).header("Accept", "*/*").header("Connection", "close");
-    if !headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("user-agent")) {
-        request = request.header("User-Agent", "kube-probe/1.36");
-    }
-    if !headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("host")) {
-        request = request.header("Host", format!("{name}:{port}"));
-    }
-    for (name, value) in headers {
-        request = request.header(name, value);
-    }
-    let request =
-        request.body(Empty::<bytes::Bytes>::new()).map_err(|error| format!("the probe's request: {error}"))?;
-    let fail = |error: &dyn std::fmt::Display| format!("Get \"{scheme}://{name}:{port}{path}\": {error}");
-    let stream: Box<dyn crate::probes::tls::Stream> = match tls {
-        true => Box::new(crate::probes::tls::wrap(stream, target.ip).await.map_err(|error| fail(&error))?),
-        false => Box::new(stream),
-    };
-    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = handshake.map_err(|error| fail(&error))?;
-    let driver = tokio::spawn(connection);
-    let answer = sender.send_request(request).await;
-    let answer = match answer {
-        Ok(answer) => answer,
-        Err(error) => {
-            driver.abort();
-            return Err(fail(&error));
-        }
-    };
-    let status = answer.status();
-    let body = Limited::new(answer.into_body(), OUTPUT_BYTES_MAX).collect().await;
-    driver.abort();
-    let text = body.map(|body| String::from_utf8_lossy(&body.to_bytes()).into_owned()).unwrap_or_default();
-    if (200..400).contains(&status.as_u16()) {
-        Ok(text)
-    } else {
-        Err(format!("HTTP probe failed with statuscode: {}", status.as_u16()))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -231,8 +113,10 @@ mod tests {
 
     #[test]
     fn looks() {
-        let container: Container =
-            serde_json::from_value(json!({"name": "c", "ports": [{"name": "web", "containerPort": 8080}]})).unwrap();
+        let container: Container = serde_json::from_value(
+            json!({"env": [{"name": "A", "value": "1"}], "ports": [{"name": "web", "containerPort": 8080}]}),
+        )
+        .unwrap();
         let check = |probe: serde_json::Value, expect: Result<Look, &str>| {
             let probe: Probe = serde_json::from_value(probe).unwrap();
             let got = Look::of_probe(&probe, &container);
@@ -241,8 +125,8 @@ mod tests {
                 Err(part) => assert!(got.as_ref().is_err_and(|error| error.contains(part)), "{got:?}"),
             }
         };
-        check(json!({"exec": {"command": ["a"]}}), Ok(Look::Exec(vec!["a".into()])));
-        let http = Look::Http { host: String::new(), port: 8080, path: "/x".into(), tls: false, headers: vec![] };
+        check(json!({"exec": {"command": ["a$(A)$(B)"]}}), Ok(Look::Exec(vec!["a1$(B)".into()])));
+        let http = Look::Http(Get { host: String::new(), port: 8080, path: "/x".into(), tls: false, headers: vec![] });
         check(json!({"httpGet": {"port": "web", "path": "x"}}), Ok(http));
         check(json!({"tcpSocket": {"port": 5}}), Ok(Look::Tcp { host: String::new(), port: 5 }));
         check(json!({"grpc": {"port": 5}}), Ok(Look::Grpc { port: 5, service: String::new() }));

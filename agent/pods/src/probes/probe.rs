@@ -9,7 +9,8 @@ use futures_util::future::join;
 use k8s_openapi::api::core::v1::{Container, Probe};
 use tokio::sync::mpsc;
 
-use crate::probes::check::{Look, Target};
+use crate::probes::check::Look;
+use crate::probes::target::Target;
 
 /// First pause after a first look that failed.
 const EAGER_PAUSE: Duration = Duration::from_millis(100);
@@ -45,6 +46,8 @@ pub enum News {
     Ready(bool),
     /// One look failed.
     Failed(Kind, String),
+    /// One check succeeded with a warning.
+    Warning(Kind, String),
     /// So many failed in a row that it must be restarted, within this grace (seconds) if the probe has its own.
     Dead(Kind, Option<u64>),
 }
@@ -139,8 +142,10 @@ async fn watch(
         let counts = success || Instant::now() >= due;
         if counts {
             due = Instant::now() + period;
-            if let Err(why) = result {
-                news.send(News::Failed(kind, why)).await.ok()?;
+            match result {
+                Err(why) => news.send(News::Failed(kind, why)).await.ok()?,
+                Ok(Some(warning)) => news.send(News::Warning(kind, warning)).await.ok()?,
+                Ok(None) => {}
             }
             match (kind, streak.count(success, successes, failures)) {
                 (Kind::Startup, Some(true)) => return Some(true),

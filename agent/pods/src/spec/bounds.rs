@@ -12,6 +12,8 @@ pub struct Bounds {
     pub log_files: u32,
     /// How far from its request towards its limit a container comes before it is slowed down, 0 to 1; none for never.
     pub memory_throttling: Option<f64>,
+    /// A container without a seccomp profile gets `RuntimeDefault`.
+    pub seccomp_default: bool,
 }
 
 impl Bounds {

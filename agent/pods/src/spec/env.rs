@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, EnvVarSource, Pod, Service};
-use skiff_api::expand::expand;
 
 use crate::desired::Desired;
 use crate::objects::Objects;
+use crate::spec::budget::Budget;
 use crate::spec::fields::{Situation, field};
-use crate::spec::resources::{NodeCapacity, resource_field};
+use crate::spec::resources::{NodeCapacity, inherit_limits, resource_field};
 
 /// The variables of a container, in the order in which they were first named.
 pub fn environment(
@@ -21,11 +21,13 @@ pub fn environment(
     situation: &Situation,
     node: NodeCapacity,
 ) -> Result<Vec<(String, String)>, String> {
-    let mut env = Environment::default();
+    let mut env =
+        Environment { list: Vec::new(), places: BTreeMap::new(), budget: Budget::of_container("the environment", pod) };
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
-    for (name, value) in service_variables(&desired.services, namespace, links) {
-        env.set(name, value);
+    for service in linked_services(&desired.services, namespace, links) {
+        let variables = service_variables(service).into_iter().try_for_each(|(name, value)| env.set(name, value));
+        variables.map_err(|why| format!("{why}, or set enableServiceLinks: false"))?;
     }
     for source in container.env_from.iter().flatten() {
         let prefix = source.prefix.as_deref().unwrap_or_default();
@@ -36,7 +38,7 @@ pub fn environment(
                     .data
                     .iter()
                     .flatten()
-                    .for_each(|(name, value)| env.set(format!("{prefix}{name}"), value.clone())),
+                    .try_for_each(|(name, value)| env.set(format!("{prefix}{name}"), value.clone()))?,
                 None if reference.optional == Some(true) => {}
                 None => return Err(format!("configmap {:?} not found", reference.name)),
             }
@@ -46,7 +48,7 @@ pub fn environment(
             match desired.secrets.get(&key) {
                 Some(secret) => {
                     for (name, value) in secret.data.iter().flatten() {
-                        env.set(format!("{prefix}{name}"), String::from_utf8_lossy(&value.0).into_owned());
+                        env.set(format!("{prefix}{name}"), String::from_utf8_lossy(&value.0).into_owned())?;
                     }
                 }
                 None if reference.optional == Some(true) => {}
@@ -60,21 +62,26 @@ pub fn environment(
                 Some(value) => value,
                 None => continue,
             },
-            None => expand(variable.value.as_deref().unwrap_or_default(), |name| env.get(name)),
+            // On a copy of the budget: `set` charges the result.
+            None => env.budget.clone().expand(variable.value.as_deref().unwrap_or_default(), |name| env.get(name))?,
         };
-        env.set(variable.name.clone(), value);
+        env.set(variable.name.clone(), value)?;
     }
     Ok(env.list)
 }
 
-#[derive(Default)]
+/// What a variable takes beside its name and value: its pointer and terminators, and the entries here.
+const VARIABLE_BYTES: usize = 32;
+
 struct Environment {
+    budget: Budget,
     list: Vec<(String, String)>,
     places: BTreeMap<String, usize>,
 }
 
 impl Environment {
-    fn set(&mut self, name: String, value: String) {
+    fn set(&mut self, name: String, value: String) -> Result<(), String> {
+        self.budget.charge(name.len() + value.len() + VARIABLE_BYTES)?;
         match self.places.get(&name) {
             Some(place) => self.list[*place].1 = value,
             None => {
@@ -82,10 +89,11 @@ impl Environment {
                 self.list.push((name, value));
             }
         }
+        Ok(())
     }
 
-    fn get(&self, name: &str) -> Option<String> {
-        self.places.get(name).map(|place| self.list[*place].1.clone())
+    fn get(&self, name: &str) -> Option<&str> {
+        self.places.get(name).map(|place| self.list[*place].1.as_str())
     }
 }
 
@@ -111,7 +119,8 @@ fn referenced(
                 .ok_or_else(|| format!("container {name:?} not found"))?,
             None => container,
         };
-        return resource_field(of, &reference.resource, reference.divisor.as_ref(), node).map(Some);
+        let of = inherit_limits(of, pod);
+        return resource_field(&of, &reference.resource, reference.divisor.as_ref(), node).map(Some);
     }
     if let Some(reference) = &source.config_map_key_ref {
         let optional = reference.optional == Some(true);
@@ -139,39 +148,46 @@ fn referenced(
     if empty { Ok(Some(String::new())) } else { Err("an env source of a kind that this node cannot provide".into()) }
 }
 
-/// `WEB_SERVICE_HOST` and its relatives, for services of the pod's namespace; the API server's always.
-fn service_variables(services: &Objects<Service>, namespace: &str, links: bool) -> Vec<(String, String)> {
-    let mut variables = Vec::new();
+/// The services that a pod gets variables for: the API server's, and with `links` those of its namespace.
+fn linked_services<'a>(
+    services: &'a Objects<Service>,
+    namespace: &'a str,
+    links: bool,
+) -> impl Iterator<Item = &'a Service> {
     let master = services.get(&("default".into(), "kubernetes".into()));
-    for service in master.into_iter().chain(services.namespace(namespace).filter(|_| links)) {
-        let name = service.metadata.name.as_deref().unwrap_or_default();
-        let Some(spec) = &service.spec else { continue };
-        let Some(ip) = spec.cluster_ip.as_deref().filter(|ip| !ip.is_empty() && *ip != "None") else { continue };
-        let word = |text: &str| text.to_ascii_uppercase().replace('-', "_");
-        let base = word(name);
-        let ports = spec.ports.as_deref().unwrap_or_default();
-        let Some(first) = ports.first() else { continue };
-        let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
-        variables.push((format!("{base}_SERVICE_HOST"), ip.to_owned()));
-        variables.push((format!("{base}_SERVICE_PORT"), first.port.to_string()));
-        for port in ports.iter().filter(|port| port.name.as_deref().is_some_and(|name| !name.is_empty())) {
-            variables.push((
-                format!("{base}_SERVICE_PORT_{}", word(port.name.as_deref().unwrap_or_default())),
-                port.port.to_string(),
-            ));
+    master.into_iter().chain(services.namespace(namespace).filter(move |_| links)).map(|service| &**service)
+}
+
+/// `WEB_SERVICE_HOST` and its relatives.
+fn service_variables(service: &Service) -> Vec<(String, String)> {
+    let mut variables = Vec::new();
+    let name = service.metadata.name.as_deref().unwrap_or_default();
+    let Some(spec) = &service.spec else { return variables };
+    let Some(ip) = spec.cluster_ip.as_deref().filter(|ip| !ip.is_empty() && *ip != "None") else { return variables };
+    let word = |text: &str| text.to_ascii_uppercase().replace('-', "_");
+    let base = word(name);
+    let ports = spec.ports.as_deref().unwrap_or_default();
+    let Some(first) = ports.first() else { return variables };
+    let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
+    variables.push((format!("{base}_SERVICE_HOST"), ip.to_owned()));
+    variables.push((format!("{base}_SERVICE_PORT"), first.port.to_string()));
+    for port in ports.iter().filter(|port| port.name.as_deref().is_some_and(|name| !name.is_empty())) {
+        variables.push((
+            format!("{base}_SERVICE_PORT_{}", word(port.name.as_deref().unwrap_or_default())),
+            port.port.to_string(),
+        ));
+    }
+    for (index, port) in ports.iter().enumerate() {
+        let protocol = port.protocol.as_deref().unwrap_or("TCP");
+        let url = format!("{}://{host}:{}", protocol.to_ascii_lowercase(), port.port);
+        let prefix = format!("{base}_PORT_{}_{protocol}", port.port);
+        if index == 0 {
+            variables.push((format!("{base}_PORT"), url.clone()));
         }
-        for (index, port) in ports.iter().enumerate() {
-            let protocol = port.protocol.as_deref().unwrap_or("TCP");
-            let url = format!("{}://{host}:{}", protocol.to_ascii_lowercase(), port.port);
-            let prefix = format!("{base}_PORT_{}_{protocol}", port.port);
-            if index == 0 {
-                variables.push((format!("{base}_PORT"), url.clone()));
-            }
-            variables.push((prefix.clone(), url));
-            variables.push((format!("{prefix}_PROTO"), protocol.to_ascii_lowercase()));
-            variables.push((format!("{prefix}_PORT"), port.port.to_string()));
-            variables.push((format!("{prefix}_ADDR"), ip.to_owned()));
-        }
+        variables.push((prefix.clone(), url));
+        variables.push((format!("{prefix}_PROTO"), protocol.to_ascii_lowercase()));
+        variables.push((format!("{prefix}_PORT"), port.port.to_string()));
+        variables.push((format!("{prefix}_ADDR"), ip.to_owned()));
     }
     variables
 }
@@ -241,11 +257,12 @@ mod tests {
 
     #[test]
     fn services() {
-        let variables = service_variables(&desired().services, "n", true);
+        let desired = desired();
+        let variables: Vec<_> = linked_services(&desired.services, "n", true).flat_map(service_variables).collect();
         let get = |name: &str| variables.iter().find(|(have, _)| have == name).map(|(_, value)| value.as_str());
         assert_eq!(get("MY_WEB_SERVICE_HOST"), Some("10.43.0.7"));
         assert_eq!(get("MY_WEB_SERVICE_PORT_HTTP"), Some("80"));
         assert_eq!(get("MY_WEB_PORT_80_TCP"), Some("tcp://10.43.0.7:80"));
-        assert!(service_variables(&desired().services, "other", true).is_empty());
+        assert!(linked_services(&desired.services, "other", true).next().is_none());
     }
 }

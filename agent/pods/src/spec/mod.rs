@@ -4,6 +4,7 @@ pub mod admit;
 pub mod apparmor;
 pub mod bandwidth;
 pub mod bounds;
+pub mod budget;
 pub mod critical;
 pub mod env;
 pub mod ephemeral;

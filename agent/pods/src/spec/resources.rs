@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use serde_json::json;
 use skiff_api::admission::limits::pod_total;
 use skiff_api::quantity::Quantity as Parsed;
 use skiff_runtime::Resources;
@@ -51,17 +52,82 @@ pub fn kernel_resources(wanted: &ResourceRequirements) -> Resources {
     }
 }
 
-/// What the kernel is told for a whole pod: the limits of its own `resources`, and the weight of what was set aside for it, sidecars and init containers counted.
+/// The main and init containers.
+pub fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
+    pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()))
+}
+
+/// The pod-level `resources`.
+pub fn pod_level(pod: &Pod) -> Option<&ResourceRequirements> {
+    pod.spec.as_ref()?.resources.as_ref()
+}
+
+/// The pod's `requests` or `limits`: its own where it has them, else its containers' together. Without overhead.
+fn totals(pod: &Pod, key: &str) -> BTreeMap<String, Parsed> {
+    let Some(spec) = &pod.spec else { return BTreeMap::new() };
+    let slim = |all: &[Container]| -> Vec<_> {
+        all.iter().map(|one| json!({"resources": one.resources, "restartPolicy": one.restart_policy})).collect()
+    };
+    let (main, init) = (slim(&spec.containers), slim(spec.init_containers.as_deref().unwrap_or_default()));
+    pod_total(&json!({"spec": {"containers": main, "initContainers": init, "resources": spec.resources}}), key)
+}
+
+/// Everything that the pod requests of its node, overhead included.
+pub fn pod_requests(pod: &Pod) -> List {
+    let mut total = totals(pod, "requests");
+    for (name, more) in pod.spec.iter().flat_map(|spec| spec.overhead.iter().flatten()) {
+        let Ok(more) = Parsed::parse(&more.0) else { continue };
+        let sum = total.remove(name).map_or(more.clone(), |own| own + more);
+        total.insert(name.clone(), sum);
+    }
+    total.into_iter().map(|(name, amount)| (name, Quantity(amount.to_string()))).collect()
+}
+
+/// The limits that hold for the pod as a whole: its own, or the sum where every container has one.
+pub fn pod_limits(pod: &Pod) -> List {
+    let has = |resources: Option<&ResourceRequirements>, name: &str| {
+        resources.and_then(|resources| amount(resources.limits.as_ref(), name)).is_some_and(|limit| limit > 0)
+    };
+    let holds = |name: &str| has(pod_level(pod), name) || containers(pod).all(|one| has(one.resources.as_ref(), name));
+    let limits = totals(pod, "limits").into_iter().filter(|(name, _)| holds(name));
+    limits.map(|(name, amount)| (name, Quantity(amount.to_string()))).collect()
+}
+
+/// One of [`pod_limits`].
+pub fn pod_limit(pod: &Pod, name: &str) -> Option<i64> {
+    amount(Some(&pod_limits(pod)), name)
+}
+
+/// A container's resources with the pod-level CPU and memory limits where it has none of its own.
+pub fn with_pod_limits(own: &ResourceRequirements, pod: Option<&ResourceRequirements>) -> ResourceRequirements {
+    let mut resources = own.clone();
+    for name in ["cpu", "memory"] {
+        let inherited = pod.and_then(|pod| pod.limits.as_ref()?.get(name));
+        if let Some(limit) = inherited.filter(|_| amount(own.limits.as_ref(), name).is_none_or(|limit| limit == 0)) {
+            resources.limits.get_or_insert_default().insert(name.into(), limit.clone());
+            // An inherited limit implies no request.
+            resources.requests.get_or_insert_default().entry(name.into()).or_insert(Quantity("0".into()));
+        }
+    }
+    resources
+}
+
+/// A container with nothing but its resources, as in [`with_pod_limits`].
+pub fn inherit_limits(container: &Container, pod: &Pod) -> Container {
+    let own = container.resources.clone().unwrap_or_default();
+    Container { resources: Some(with_pod_limits(&own, pod_level(pod))), ..Container::default() }
+}
+
+/// The pod's cgroup: the weight of its requests and, if it has pod-level resources, its limits.
 pub fn pod_resources(pod: &Pod) -> Resources {
-    let own = pod.spec.as_ref().and_then(|spec| spec.resources.clone()).unwrap_or_default();
-    let (cpu_request, cpu_limit) = of(&own, "cpu");
-    let more = |limit: Option<i64>, name| Some(limit.filter(|limit| *limit > 0)?.saturating_add(overhead(pod, name)));
-    let total = pod_total(&serde_json::json!(pod), "requests").get("cpu").map(|total| total.milli_value());
+    let cpu_request = pod_level(pod).and_then(|own| of(own, "cpu").0);
+    let limit = |name| Some(pod_level(pod).and_then(|_| pod_limit(pod, name))?.saturating_add(overhead(pod, name)));
+    let total = totals(pod, "requests").get("cpu").map(|total| total.milli_value());
     Resources {
         cpu_shares: shares(cpu_request.or(total).unwrap_or(0).saturating_add(overhead(pod, "cpu"))),
-        cpu_quota_us: more(cpu_limit, "cpu").map_or(0, quota_us),
+        cpu_quota_us: limit("cpu").map_or(0, quota_us),
         cpu_period_us: 100_000,
-        memory_bytes: more(amount(own.limits.as_ref(), "memory"), "memory").unwrap_or(0).max(0) as u64,
+        memory_bytes: limit("memory").unwrap_or(0).max(0) as u64,
         ..Resources::default()
     }
 }
@@ -118,7 +184,11 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, node: NodeCapacity) -> i3
         "Guaranteed" => -997,
         "BestEffort" => 1000,
         _ => {
-            let request = container.resources.as_ref().and_then(|wanted| of(wanted, "memory").0).unwrap_or(0);
+            let own = |one: &Container| one.resources.as_ref().and_then(|wanted| of(wanted, "memory").0).unwrap_or(0);
+            // What the pod requests beyond its containers is shared equally among them.
+            let whole = pod_level(pod).and_then(|wanted| of(wanted, "memory").0).unwrap_or(0);
+            let rest = containers(pod).map(own).fold(whole, i64::saturating_sub).max(0);
+            let request = own(container).saturating_add(rest / containers(pod).count().max(1) as i64);
             let part = if node.memory_bytes > 0 { request.saturating_mul(1000) / node.memory_bytes } else { 0 };
             (1000 - part).clamp(3, 999) as i32
         }
@@ -158,7 +228,6 @@ pub fn resource_field(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     fn container(resources: serde_json::Value) -> Container {
         serde_json::from_value(json!({"name": "c", "resources": resources})).unwrap()

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, Pod, SecurityContext};
-use skiff_api::expand::expand;
+use skiff_runtime::spec::merge_env;
 use skiff_runtime::{ContainerSpec, Device, ImageConfig, LogSpec, Mount, PodSpec, Resources, Security};
 
 use crate::life::observed::container_id;
 use crate::spec::admit::has_own_users;
+use crate::spec::budget::Budget;
 use crate::spec::resources::{NodeCapacity, container_resources, oom_score_adj, pod_resources, qos_class};
 use crate::storage::mount_options;
 use crate::storage::volumes::{Content, Place};
@@ -126,6 +127,8 @@ pub struct Parts<'a> {
     pub paths: &'a PodPaths,
     /// For OOM scores.
     pub node: NodeCapacity,
+    /// No seccomp profile means `RuntimeDefault`, not `Unconfined`.
+    pub seccomp_default: bool,
 }
 
 impl Parts<'_> {
@@ -133,26 +136,21 @@ impl Parts<'_> {
     pub fn spec(&self) -> Result<ContainerSpec, String> {
         let (container, image) = (self.container, &self.image.config);
         let own: BTreeMap<&str, &str> = self.env.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        let expanded = |words: &[String]| -> Vec<String> {
-            words.iter().map(|word| expand(word, |name| own.get(name).map(|value| value.to_string()))).collect()
+        let budget = Budget::of_container("the command, arguments and subPathExpr", self.pod);
+        let expanded = |words: &[String]| -> Result<Vec<String>, String> {
+            words.iter().map(|word| budget.expand(word, |name| own.get(name).copied())).collect()
         };
         let command = container.command.as_deref().filter(|words| !words.is_empty());
         let args = container.args.as_deref().filter(|words| !words.is_empty());
         let words = match (command, args) {
-            (Some(command), args) => [expanded(command), expanded(args.unwrap_or_default())].concat(),
-            (None, Some(args)) => [image.entrypoint.clone(), expanded(args)].concat(),
+            (Some(command), args) => [expanded(command)?, expanded(args.unwrap_or_default())?].concat(),
+            (None, Some(args)) => [image.entrypoint.clone(), expanded(args)?].concat(),
             (None, None) => [image.entrypoint.clone(), image.cmd.clone()].concat(),
         };
         if words.is_empty() {
             return Err("no command specified".into());
         }
-        let mut env = image.env_pairs();
-        for (name, value) in self.env {
-            match env.iter_mut().find(|(have, _)| have == name) {
-                Some(entry) => entry.1.clone_from(value),
-                None => env.push((name.clone(), value.clone())),
-            }
-        }
+        let env = merge_env(image.env_pairs().into_iter().chain(self.env.iter().cloned()));
         Ok(ContainerSpec {
             id: container_id(&container.name, self.attempt),
             name: container.name.clone(),
@@ -165,10 +163,10 @@ impl Parts<'_> {
                 .clone()
                 .filter(|dir| !dir.is_empty())
                 .unwrap_or_else(|| image.working_dir.clone()),
-            mounts: self.mounts(&own)?,
+            mounts: self.mounts(&own, &budget)?,
             devices: self.volume_devices()?,
             resources: container_resources(container),
-            security: security(self.pod, container, image)?,
+            security: security(self.pod, container, image, self.seccomp_default)?,
             tty: container.tty.unwrap_or(false),
             stdin: container.stdin.unwrap_or(false),
             stdin_once: container.stdin_once.unwrap_or(false),
@@ -198,7 +196,7 @@ impl Parts<'_> {
         each.collect()
     }
 
-    fn mounts(&self, env: &BTreeMap<&str, &str>) -> Result<Vec<Mount>, String> {
+    fn mounts(&self, env: &BTreeMap<&str, &str>, budget: &Budget) -> Result<Vec<Mount>, String> {
         let privileged =
             self.container.security_context.as_ref().and_then(|context| context.privileged).unwrap_or(false);
         let mut mounts = Vec::new();
@@ -210,7 +208,7 @@ impl Parts<'_> {
                 return Err(format!("volume {} has volumeMode Block, but is specified in volumeMounts", wanted.name));
             }
             let sub_path = match wanted.sub_path_expr.as_deref().filter(|text| !text.is_empty()) {
-                Some(text) => expand(text, |name| env.get(name).map(|value| value.to_string())),
+                Some(text) => budget.expand(text, |name| env.get(name).copied())?,
                 None => wanted.sub_path.clone().unwrap_or_default(),
             };
             if sub_path.starts_with('/') || sub_path.split('/').any(|part| part == "..") {
@@ -267,7 +265,7 @@ impl Parts<'_> {
     }
 }
 
-fn security(pod: &Pod, container: &Container, image: &ImageConfig) -> Result<Security, String> {
+fn security(pod: &Pod, container: &Container, image: &ImageConfig, seccomp_default: bool) -> Result<Security, String> {
     let none = SecurityContext::default();
     let own = container.security_context.as_ref().unwrap_or(&none);
     let shared = pod.spec.as_ref().and_then(|spec| spec.security_context.clone()).unwrap_or_default();
@@ -311,7 +309,7 @@ fn security(pod: &Pod, container: &Container, image: &ImageConfig) -> Result<Sec
         read_only_root: own.read_only_root_filesystem.unwrap_or(false),
         add_capabilities: capabilities.add.unwrap_or_default(),
         drop_capabilities: capabilities.drop.unwrap_or_default(),
-        seccomp_unconfined: seccomp.is_some_and(|profile| profile.type_ == "Unconfined"),
+        seccomp_unconfined: seccomp.map_or(!seccomp_default, |profile| profile.type_ == "Unconfined"),
         // A file, which whoever starts the container reads.
         seccomp_profile: None,
         apparmor_profile: None,
@@ -381,6 +379,7 @@ mod tests {
             places: &[place],
             paths: &paths,
             node: NodeCapacity::default(),
+            seccomp_default: false,
         }
         .spec()
     }
@@ -439,5 +438,20 @@ mod tests {
         for (text, expect) in [("", 15), ("SIGUSR1", 10), ("usr1", 10), ("9", 9), ("0", 15), ("junk", 15)] {
             assert_eq!(signal_number(text), expect, "{text}");
         }
+    }
+
+    #[test]
+    fn no_seccomp_profile_is_unconfined_unless_the_node_has_a_default() {
+        let check = |kind: Option<&str>, expect: [bool; 2]| {
+            let profile = kind.map(|kind| json!({"type": kind}));
+            let container = serde_json::from_value(json!({"securityContext": {"seccompProfile": profile}})).unwrap();
+            let unconfined = |default| {
+                security(&Pod::default(), &container, &ImageConfig::default(), default).unwrap().seccomp_unconfined
+            };
+            assert_eq!([false, true].map(unconfined), expect, "{kind:?}");
+        };
+        check(None, [true, false]);
+        check(Some("RuntimeDefault"), [false, false]);
+        check(Some("Unconfined"), [true, true]);
     }
 }

@@ -6,7 +6,7 @@ use skiff_runtime::image::{Credentials, ImageName, Progress};
 use skiff_runtime::{ImageRecord, ImageStore};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 
 use crate::traits::{EnsuredImage, ImageError, ImageSource, PullPolicy};
 
@@ -14,13 +14,29 @@ use crate::traits::{EnsuredImage, ImageError, ImageSource, PullPolicy};
 #[derive(Clone)]
 pub struct RegistryImages {
     store: ImageStore,
-    pulls: Arc<Mutex<BTreeMap<String, Arc<Mutex<()>>>>>,
+    pulls: ImageLocks,
+}
+
+/// One lock for each image that is being fetched. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct ImageLocks(Arc<Mutex<BTreeMap<String, Arc<Mutex<()>>>>>);
+
+impl ImageLocks {
+    /// Waits for other transfers of this image only.
+    pub async fn lock(&self, image: &str) -> OwnedMutexGuard<()> {
+        let name = ImageName::parse(image).map_or_else(|_| image.to_owned(), |name| name.to_string());
+        let mut locks = self.0.lock().await;
+        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+        let lock = locks.entry(name).or_default().clone();
+        drop(locks);
+        lock.lock_owned().await
+    }
 }
 
 impl RegistryImages {
     /// Over a runtime's store.
     pub fn new(store: ImageStore) -> RegistryImages {
-        RegistryImages { store, pulls: Arc::default() }
+        RegistryImages { store, pulls: ImageLocks::default() }
     }
 
     async fn find(
@@ -44,8 +60,7 @@ impl RegistryImages {
             (PullPolicy::Never, Some(_)) => return Err(ImageError::NotYours { image }),
             (PullPolicy::IfNotPresent, _) | (PullPolicy::Always, _) => {}
         }
-        let turn = self.pulls.lock().await.entry(name.to_string()).or_default().clone();
-        let _turn = turn.lock().await;
+        let _turn = self.pulls.lock(&image).await;
         if policy == PullPolicy::IfNotPresent
             && let Some(record) = self.store.resolve(&image).filter(|record| record.open_to(&name, &known))
         {
@@ -86,5 +101,21 @@ impl ImageSource for RegistryImages {
         progress: watch::Sender<Progress>,
     ) -> BoxFuture<'static, Result<EnsuredImage, ImageError>> {
         self.clone().find(image, policy, pull_configs, progress).boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_transfer_blocks_only_its_own_image() {
+        let locks = ImageLocks::default();
+        let held = locks.lock("nginx").await;
+        assert!(locks.lock("docker.io/library/nginx:latest").now_or_never().is_none());
+        assert!(locks.lock("redis").now_or_never().is_some());
+        drop(held);
+        assert!(locks.lock("nginx").now_or_never().is_some());
+        assert_eq!(locks.0.lock().await.len(), 1, "unused locks are dropped");
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use crate::context::Context;
-use crate::probes::check::Target;
+use crate::probes::target::Target;
 use crate::steps::start::run_hook;
 
 /// What a container gets after its hook, however long that took: the kubelet's minimum.

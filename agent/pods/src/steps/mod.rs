@@ -9,3 +9,4 @@ pub mod prepare;
 pub mod pull;
 pub mod sizes;
 pub mod start;
+pub mod volume_files;

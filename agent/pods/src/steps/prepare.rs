@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Pod, Volume};
+use k8s_openapi::api::core::v1::Pod;
 use skiff_api::handlers::HANDLERS;
-use skiff_runtime::{Make, Pod as RuntimePod, private};
+use skiff_runtime::{Pod as RuntimePod, private};
 
 use crate::context::{Context, now_ms};
 use crate::desired::Desired;
@@ -19,12 +19,12 @@ use crate::spec::critical::is_static;
 use crate::spec::fields::Situation;
 use crate::spec::huge_pages;
 use crate::spec::translate::{PodPaths, host_ports, identity, pod_spec};
-use crate::steps::{linger, mounts, sizes};
+use crate::steps::{linger, mounts, sizes, volume_files};
 use crate::storage::atomic;
 use crate::storage::files;
 use crate::storage::fs_group::give;
-use crate::storage::mount_points;
-use crate::storage::volumes::{self, Content, Place, Places, Sources};
+use crate::storage::projection::{self, Sources, fs_group};
+use crate::storage::volumes::{self, Content, Place, Places};
 
 /// Part of a token's life after which a new one is got: four fifths, as the kubelet does.
 const TOKEN_FRESH: (u64, u64) = (4, 5);
@@ -124,8 +124,11 @@ pub async fn files(
     let _ = ctx.desired.clone().wait_for(|level| level.synced || is_static(pod)).await;
     let mut tokens = BTreeMap::new();
     let mut renew_ms = u64::MAX;
-    for request in volumes::token_requests(pod) {
+    for request in projection::token_requests(pod) {
         let key = (request.audience.clone(), request.expiration_seconds);
+        if tokens.contains_key(&key) {
+            continue;
+        }
         let life_ms = (request.expiration_seconds.max(0) as u64).saturating_mul(1000);
         let token = ctx
             .deps
@@ -145,7 +148,7 @@ pub async fn files(
         let sources = Sources { pod: &pod, desired: &desired, situation: &situation, node: capacity, tokens: &tokens };
         let own = paths.volumes();
         let at = ctx.places(&own, &desired);
-        write_volumes(&sources, &made, at)?;
+        volume_files::write(&sources, &made, at, first)?;
         if first { give_volumes(&pod, &desired, at) } else { Ok(()) }
     });
     written.await.map_err(|error| format!("writing files ended: {error}"))??;
@@ -175,7 +178,7 @@ fn write_small(dir: &Path, texts: &Texts) -> Result<(), String> {
     for (name, text) in texts {
         let file = dir.join(name);
         // In place: a running container has this very file mounted.
-        if fs::read_to_string(&file).is_ok_and(|have| have == *text) {
+        if atomic::has_content(&file, text.as_bytes()) {
             continue;
         }
         let written =
@@ -183,16 +186,6 @@ fn write_small(dir: &Path, texts: &Texts) -> Result<(), String> {
         written.map_err(|error| format!("write {}: {error}", file.display()))?;
     }
     Ok(())
-}
-
-/// Writes each volume, also when another cannot be: a pod that runs still gets its new token when a ConfigMap beside it is gone. Gives the first error.
-fn write_volumes(sources: &Sources<'_>, made: &RuntimePod, at: Places<'_>) -> Result<(), String> {
-    let write = |place: &Place| {
-        let told = |error| format!("MountVolume.SetUp failed for volume {:?} : {error}", place.name);
-        write_volume(sources, made, place).map_err(told)
-    };
-    let written: Vec<_> = volumes::places(sources.pod, at)?.iter().map(write).collect();
-    written.into_iter().collect()
 }
 
 /// Once only, and not under another pod: a program that runs may take the group's rights away again, and insist on that.
@@ -210,45 +203,6 @@ fn give_volumes(pod: &Pod, level: &Desired, at: Places<'_>) -> Result<(), String
             |error| format!("MountVolume.SetUp failed for volume {:?} : give it to the fsGroup: {error}", place.name);
         give(&place.path, group, policy).map_err(told)
     })
-}
-
-fn write_volume(sources: &Sources<'_>, made: &RuntimePod, place: &Place) -> Result<(), String> {
-    let group = fs_group(sources.pod);
-    volumes::make(place, group)?;
-    let reachable = reachable(place, made)?;
-    if place.tmpfs.is_some() && place.content == Content::Empty && group.is_some() {
-        volumes::share(&reachable, group, 0o777).map_err(|error| error.to_string())?;
-    }
-    let own = volume(sources.pod, &place.name).filter(|_| place.content == Content::Files);
-    let Some(own) = own else { return Ok(()) };
-    atomic::write(&reachable, &sources.render(own)?, group).map_err(|error| error.to_string())?;
-    for point in mount_points::below(sources.pod, &place.name) {
-        let is_file = point.part.as_ref().is_some_and(|part| {
-            let files = volume(sources.pod, &point.volume).and_then(|volume| sources.render(volume).ok());
-            files.is_some_and(|files| files.contains_key(part))
-        });
-        let what = if is_file { Make::File } else { Make::Dir };
-        let told = |error| format!("make the mount point {}: {error}", point.path.display());
-        mount_points::make(&reachable, &point.path, what).map_err(told)?;
-    }
-    Ok(())
-}
-
-fn volume<'a>(pod: &'a Pod, name: &str) -> Option<&'a Volume> {
-    pod.spec.as_ref()?.volumes.iter().flatten().find(|volume| volume.name == name)
-}
-
-/// Volumes in memory are in the helper's mount namespace.
-fn reachable(place: &Place, made: &RuntimePod) -> Result<PathBuf, String> {
-    match place.tmpfs {
-        Some(_) => made.through_helper(&place.path).map_err(|error| error.to_string()),
-        None => Ok(place.path.clone()),
-    }
-}
-
-fn fs_group(pod: &Pod) -> Option<u32> {
-    let context = pod.spec.as_ref()?.security_context.as_ref()?;
-    context.fs_group.and_then(|group| u32::try_from(group).ok())
 }
 
 /// Whether a pod has volumes whose content or size follows objects.

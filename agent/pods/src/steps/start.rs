@@ -14,7 +14,9 @@ use crate::context::Context;
 use crate::life::addresses::Addresses;
 use crate::life::lease;
 use crate::life::observed::container_id;
-use crate::probes::check::{Look, Target};
+use crate::probes::check::Look;
+use crate::probes::http::Get;
+use crate::probes::target::Target;
 use crate::spec::admit;
 use crate::spec::env::environment;
 use crate::spec::seccomp;
@@ -184,6 +186,7 @@ impl Starter {
             places: &places,
             paths: &self.paths,
             node: config.capacity,
+            seccomp_default: config.bounds.seccomp_default,
         };
         let mut spec = parts.spec().map_err(StartError::Config)?;
         self.equip(container, &mut spec).await?;
@@ -296,7 +299,7 @@ pub async fn run_hook(
     }
     let look = match (&hook.exec, &hook.http_get) {
         (Some(exec), _) => Look::Exec(exec.command.clone().unwrap_or_default()),
-        (None, Some(get)) => Look::http(get, container)?,
+        (None, Some(get)) => return Get::of(get, container)?.run_as_hook(target, timeout).await,
         (None, None) => return Err("the hook has no handler that can run (use exec, httpGet or sleep)".into()),
     };
     look.look(target, timeout).await.map(drop)

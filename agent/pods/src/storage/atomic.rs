@@ -3,39 +3,47 @@
 //! The files are in a directory with a hidden name; `..data` is a link to it, and every visible name is a link through
 //! `..data`. Exchanging that one link by rename exchanges all files. Programs that watch ConfigMaps rely on these names.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
-use std::os::unix::fs::{PermissionsExt, chown, symlink};
+use std::io::{self, Read};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
 const DATA: &str = "..data";
 
-/// Path below the volume, to bytes and permission bits.
-pub type Files = BTreeMap<String, (Vec<u8>, u32)>;
+/// One file. Its content is borrowed from its ConfigMap or Secret where it has one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct File<'a> {
+    pub bytes: Cow<'a, [u8]>,
+    pub mode: u32,
+    /// Root if none.
+    pub owner: Option<u32>,
+}
 
-/// Makes the directory hold exactly these files. True when something changed.
-pub fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result<bool> {
-    if dir.join(DATA).exists() && current(dir)? == *files {
+impl File<'_> {
+    /// The permission bits on disk: the pod's `fsGroup` can always read.
+    fn mode_with(&self, group: Option<u32>) -> u32 {
+        (self.mode | group.map_or(0, |_| 0o440)) & 0o777
+    }
+}
+
+/// By path below the volume.
+pub type Files<'a> = BTreeMap<&'a str, File<'a>>;
+
+/// Makes the directory hold exactly these files, owned by the `fsGroup` if there is one. True when something changed.
+pub fn write(dir: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<bool> {
+    let old = fs::read_link(dir.join(DATA)).ok();
+    // Not canonicalized: the path to a volume in memory leads through a link of /proc, which only the kernel can follow.
+    if old.as_ref().is_some_and(|old| holds(&dir.join(old), files, group).unwrap_or(false)) {
         return Ok(false);
     }
-    let old = fs::read_link(dir.join(DATA)).ok();
     let name = fresh(dir);
-    let new = dir.join(&name);
-    fs::create_dir(&new)?;
-    fs::set_permissions(&new, PermissionsExt::from_mode(0o755))?;
-    for (path, (bytes, mode)) in files {
-        let place = new.join(clean(path));
-        if let Some(parent) = place.parent() {
-            fs::create_dir_all(parent)?;
-        }
-        fs::write(&place, bytes)?;
-        // A group that shares the volume may read it.
-        let mode = if group.is_some() { mode | 0o440 } else { *mode };
-        if let Some(group) = group {
-            chown(&place, None, Some(group))?;
-        }
-        fs::set_permissions(&place, PermissionsExt::from_mode(mode & 0o777))?;
+    own_dir(dir, group)?;
+    if let Err(error) = fill(&dir.join(&name), files, group) {
+        // Each retry would leave another copy.
+        let _ = fs::remove_dir_all(dir.join(&name));
+        return Err(error);
     }
     let link = dir.join("..data_tmp");
     let _ = fs::remove_file(&link);
@@ -48,8 +56,33 @@ pub fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result<bool> 
     Ok(true)
 }
 
+fn fill(dir: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<()> {
+    fs::create_dir(dir)?;
+    own_dir(dir, group)?;
+    for (path, file) in files {
+        let path = clean(path);
+        let missing: Vec<_> =
+            path.ancestors().skip(1).map(|parent| dir.join(parent)).take_while(|parent| !parent.is_dir()).collect();
+        for parent in missing.iter().rev() {
+            fs::create_dir(parent)?;
+            own_dir(parent, group)?;
+        }
+        let place = dir.join(path);
+        fs::write(&place, &file.bytes)?;
+        chown(&place, file.owner, group)?;
+        fs::set_permissions(&place, PermissionsExt::from_mode(file.mode_with(group)))?;
+    }
+    Ok(())
+}
+
+/// Sets a directory's group and mode, whatever the agent's umask is.
+fn own_dir(dir: &Path, group: Option<u32>) -> io::Result<()> {
+    chown(dir, None, group)?;
+    fs::set_permissions(dir, PermissionsExt::from_mode(0o755 | group.map_or(0, |_| libc::S_ISGID)))
+}
+
 /// The visible names: links for first path parts that exist, none for those that do not any more.
-fn names(dir: &Path, files: &Files) -> io::Result<()> {
+fn names(dir: &Path, files: &Files<'_>) -> io::Result<()> {
     let wanted: std::collections::BTreeSet<PathBuf> = files
         .keys()
         .filter_map(|path| clean(path).components().next().map(|part| PathBuf::from(part.as_os_str())))
@@ -82,25 +115,32 @@ fn clean(path: &str) -> PathBuf {
     Path::new(path).components().filter(|part| matches!(part, std::path::Component::Normal(_))).collect()
 }
 
-fn current(dir: &Path) -> io::Result<Files> {
-    let mut files = Files::new();
-    // Not canonicalized: the way to a volume in memory leads through a link of /proc, which only the kernel can follow.
-    let base = dir.join(fs::read_link(dir.join(DATA))?);
-    let mut todo = vec![base.clone()];
+/// Whether `base` has exactly these files. It reads one at a time.
+fn holds(base: &Path, files: &Files<'_>, group: Option<u32>) -> io::Result<bool> {
+    let mut wanted: BTreeMap<PathBuf, &File<'_>> =
+        files.iter().map(|(path, file)| (base.join(clean(path)), file)).collect();
+    let mut todo = vec![base.to_owned()];
     while let Some(next) = todo.pop() {
         for entry in fs::read_dir(next)?.flatten() {
-            let metadata = entry.metadata()?;
+            let (path, metadata) = (entry.path(), entry.metadata()?);
             if metadata.is_dir() {
-                todo.push(entry.path());
-            } else if let Ok(path) = entry.path().strip_prefix(&base) {
-                files.insert(
-                    path.to_string_lossy().into_owned(),
-                    (fs::read(entry.path())?, metadata.permissions().mode() & 0o777),
-                );
+                todo.push(path);
+                continue;
+            }
+            let Some(file) = wanted.remove(&path) else { return Ok(false) };
+            if metadata.mode() & 0o777 != file.mode_with(group) || !has_content(&path, &file.bytes) {
+                return Ok(false);
             }
         }
     }
-    Ok(files)
+    Ok(wanted.is_empty())
+}
+
+/// Whether a file has this content. It reads no more than that, however large a container has made the file.
+pub fn has_content(path: &Path, content: &[u8]) -> bool {
+    let mut found = Vec::new();
+    let read = fs::File::open(path).and_then(|file| file.take(content.len() as u64 + 1).read_to_end(&mut found));
+    read.is_ok() && found == content
 }
 
 #[cfg(test)]
@@ -111,8 +151,11 @@ mod tests {
     fn all_at_once() {
         let dir = std::env::temp_dir().join(format!("skiff-atomic-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
-        let files = |pairs: &[(&str, &str)]| -> Files {
-            pairs.iter().map(|(path, text)| (path.to_string(), (text.as_bytes().to_vec(), 0o644))).collect()
+        let files = |pairs: &[(&'static str, &'static str)]| -> Files<'static> {
+            pairs
+                .iter()
+                .map(|(path, text)| (*path, File { bytes: text.as_bytes().into(), mode: 0o644, owner: None }))
+                .collect()
         };
         assert!(write(&dir, &files(&[("a", "1"), ("d/b", "2")]), None).unwrap());
         assert_eq!(fs::read_to_string(dir.join("d/b")).unwrap(), "2");
@@ -125,5 +168,15 @@ mod tests {
         assert!(!dir.join("d").exists());
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 4, "..data, its directory, a, e");
         fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn a_huge_file_is_not_read_whole() {
+        let path = std::env::temp_dir().join(format!("skiff-atomic-sparse-{}", std::process::id()));
+        fs::write(&path, "text").unwrap();
+        assert!(has_content(&path, b"text"));
+        fs::File::options().write(true).open(&path).unwrap().set_len(1 << 40).unwrap();
+        assert!(!has_content(&path, b"text"));
+        fs::remove_file(path).unwrap();
     }
 }

@@ -7,22 +7,21 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec};
 /// The host's name inside a pod.
 pub fn hostname(pod: &Pod, node_name: &str) -> String {
     let spec = pod.spec.as_ref();
-    if let Some(name) = spec.and_then(|spec| spec.hostname_override.clone()).filter(|name| !name.is_empty()) {
-        return name;
-    }
-    if spec.is_some_and(|spec| spec.host_network == Some(true)) {
+    let overridden = spec.and_then(|spec| spec.hostname_override.as_ref()).filter(|name| !name.is_empty());
+    if overridden.is_none() && spec.is_some_and(|spec| spec.host_network == Some(true)) {
         return node_name.to_owned();
     }
-    let name = spec.and_then(|spec| spec.hostname.clone()).filter(|name| !name.is_empty());
-    let mut name = name.or_else(|| pod.metadata.name.clone()).unwrap_or_default();
+    let name = overridden.or(spec.and_then(|spec| spec.hostname.as_ref()).filter(|name| !name.is_empty()));
+    let name = name.or(pod.metadata.name.as_ref()).map_or("", String::as_str);
     // A host name has 63 characters at most (hostname(7)), a pod's name may have more.
-    name.truncate(63);
+    let name: String = name.chars().take(63).collect();
     name.trim_end_matches(['-', '.']).to_owned()
 }
 
-/// The pod's name below its subdomain, when it has one.
+/// The pod's name below its subdomain, when it has one. A `hostnameOverride` is the whole name.
 fn fqdn(pod: &Pod, hostname: &str, domain: &str) -> Option<String> {
-    let subdomain = pod.spec.as_ref()?.subdomain.as_deref().filter(|name| !name.is_empty())?;
+    let spec = pod.spec.as_ref().filter(|spec| spec.hostname_override.is_none())?;
+    let subdomain = spec.subdomain.as_deref().filter(|name| !name.is_empty())?;
     Some(format!("{hostname}.{subdomain}.{}.svc.{domain}", pod.metadata.namespace.as_deref().unwrap_or_default()))
 }
 
@@ -31,9 +30,10 @@ const KERNEL_NAME_CHARS_MAX: usize = 64;
 
 /// What the kernel says the host's name is: with `setHostnameAsFQDN` the name below its subdomain, in full.
 pub fn kernel_hostname(pod: &Pod, hostname: &str, domain: &str) -> Result<String, String> {
-    let wanted = pod.spec.as_ref().is_some_and(|spec| {
-        spec.set_hostname_as_fqdn == Some(true) && spec.host_network != Some(true) && spec.hostname_override.is_none()
-    });
+    let wanted = pod
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.set_hostname_as_fqdn == Some(true) && spec.host_network != Some(true));
     match fqdn(pod, hostname, domain).filter(|_| wanted) {
         Some(full) if full.len() > KERNEL_NAME_CHARS_MAX => Err(format!(
             "Failed to construct FQDN from pod hostname and cluster domain, FQDN {full} is too long ({KERNEL_NAME_CHARS_MAX} characters is the max, {} characters requested)",
@@ -270,6 +270,11 @@ mod tests {
             assert!(text.lines().any(|line| line == expect_line), "{text}");
         };
         check(json!({"metadata": {"name": "p"}, "spec": {"containers": []}}), "p", "10.0.0.1\tp");
+        check(
+            json!({"spec": {"hostnameOverride": "a.example", "hostname": "h", "subdomain": "s"}}),
+            "a.example",
+            "10.0.0.1\ta.example",
+        );
         check(
             json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"containers": [], "hostname": "h", "subdomain": "s"}}),
             "h",

@@ -4,6 +4,8 @@
 //! that a pod has used is one number. Volumes in memory need none of this, since the kernel gives them no more than their size.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
@@ -35,10 +37,12 @@ pub struct Limits {
 #[derive(Debug, Clone, Default)]
 pub struct Usage {
     pub volumes: BTreeMap<String, DiskUsage>,
-    /// Their own layers, and their logs.
+    /// Their own layers, their logs and their termination messages.
     pub containers: BTreeMap<String, DiskUsage>,
     /// Their logs alone.
     pub logs: BTreeMap<String, DiskUsage>,
+    /// `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`, which containers can write to.
+    pub etc_files: DiskUsage,
 }
 
 impl Usage {
@@ -54,11 +58,21 @@ impl Usage {
             let name = container.id.rsplit_once('-').map_or("", |(name, _)| name);
             *usage.containers.entry(name.to_owned()).or_default() += disk_usage(&made.written(&container.id));
         }
+        let size =
+            |path: PathBuf| DiskUsage { bytes: path.metadata().map_or(0, |file| file.blocks() * 512), inodes: 1 };
+        for message in std::fs::read_dir(paths.dir.join("messages")).into_iter().flatten().flatten() {
+            let id = message.file_name().to_string_lossy().into_owned();
+            let name = id.rsplit_once('-').map_or("", |(name, _)| name);
+            *usage.containers.entry(name.to_owned()).or_default() += size(message.path());
+        }
+        for name in ["hosts", "hostname", "resolv.conf"] {
+            usage.etc_files += size(paths.dir.join(name));
+        }
         usage
     }
 
     pub fn total(&self) -> DiskUsage {
-        let mut total = DiskUsage::default();
+        let mut total = self.etc_files;
         self.volumes.values().chain(self.containers.values()).for_each(|usage| total += *usage);
         total
     }

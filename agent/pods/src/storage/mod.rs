@@ -7,6 +7,7 @@ pub mod fs_group;
 pub mod local_storage;
 pub mod mount_options;
 pub mod mount_points;
+pub mod projection;
 pub mod quota;
 pub mod reclaim;
 pub mod volumes;

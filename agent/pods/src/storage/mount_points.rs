@@ -2,7 +2,7 @@
 //!
 //! The container has such a volume read-only, so whoever mounts below it finds no place and cannot make one: they are made with the files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Pod, VolumeMount};
 use skiff_runtime::{Make, clean, make_in_root};
+
+use crate::spec::resources::containers;
 
 /// A place below a volume, and what is mounted there.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,29 +24,27 @@ pub struct MountPoint {
     pub part: Option<String>,
 }
 
-/// Everything that the pod's containers mount directly below the volume.
-pub fn below(pod: &Pod, volume: &str) -> BTreeSet<MountPoint> {
-    let Some(spec) = &pod.spec else { return BTreeSet::new() };
-    let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
-    let each = containers.flat_map(|container| {
-        let mounts = container.volume_mounts.as_deref().unwrap_or_default();
-        mounts.iter().filter_map(move |mount| {
-            let around = mounts.iter().filter(|other| inside(mount, other).is_some());
-            let nearest = around.max_by_key(|other| Path::new(&other.mount_path).components().count())?;
-            (nearest.name == volume && nearest.sub_path.is_none() && nearest.sub_path_expr.is_none()).then(|| {
-                let path = inside(mount, nearest).unwrap_or_default();
-                MountPoint { path, volume: mount.name.clone(), part: mount.sub_path.clone() }
-            })
-        })
-    });
-    each.collect()
-}
-
-/// The way from the other mount to this one, when this one is below it. Both are what the runtime makes of them: `..` leads nowhere else.
-fn inside(mount: &VolumeMount, other: &VolumeMount) -> Option<PathBuf> {
-    let [mount, other] = [mount, other].map(|mount| clean(Path::new(&mount.mount_path)));
-    let rest = mount.strip_prefix(other).ok()?;
-    (!rest.as_os_str().is_empty()).then(|| rest.to_owned())
+/// By volume, everything that the pod's containers mount directly below it.
+pub fn by_volume(pod: &Pod) -> BTreeMap<&str, BTreeSet<MountPoint>> {
+    let mut points = BTreeMap::<_, BTreeSet<_>>::new();
+    for container in containers(pod) {
+        // Cleaned as the runtime does, so `..` leads nowhere else.
+        let mounts = container.volume_mounts.iter().flatten().map(|mount| (clean(Path::new(&mount.mount_path)), mount));
+        let mounts: BTreeMap<_, _> = mounts.collect();
+        // In this order a mount comes after the mounts around it.
+        let mut around: Vec<(&PathBuf, &VolumeMount)> = Vec::new();
+        for (path, mount) in &mounts {
+            while around.pop_if(|(outer, _)| !path.starts_with(outer)).is_some() {}
+            let nearest = around.last().filter(|(_, outer)| outer.sub_path.is_none() && outer.sub_path_expr.is_none());
+            if let Some((outer_path, outer)) = nearest {
+                let path = path.strip_prefix(outer_path).unwrap_or(path).to_owned();
+                let point = MountPoint { path, volume: mount.name.clone(), part: mount.sub_path.clone() };
+                points.entry(outer.name.as_str()).or_default().insert(point);
+            }
+            around.push((path, mount));
+        }
+    }
+    points
 }
 
 /// Makes one, unless something is there. What lies among the volume's own files is left to them: they are exchanged as a whole, and it would go with them.
@@ -68,7 +68,7 @@ mod tests {
         let check = |mounts: &[(&str, &str)], expect: &[(&str, &str)]| {
             let mounts: Vec<_> = mounts.iter().map(|(name, at)| json!({"name": name, "mountPath": at})).collect();
             let pod = json!({"spec": {"containers": [{"name": "c", "volumeMounts": mounts}]}});
-            let found = below(&serde_json::from_value(pod).unwrap(), "v");
+            let found = by_volume(&serde_json::from_value(pod).unwrap()).remove("v").unwrap_or_default();
             let found: Vec<_> =
                 found.iter().map(|point| (point.path.to_str().unwrap(), point.volume.as_str())).collect();
             assert_eq!(found, expect, "{mounts:?}");

@@ -55,7 +55,8 @@ pub fn stream(
 ) -> mpsc::Receiver<io::Result<Bytes>> {
     let (sender, receiver) = mpsc::channel(QUEUE_MAX);
     tokio::spawn(async move {
-        let mut reader = Reader { since: range.since_ms.map(rfc3339), range, sent: 0, pending: Vec::new() };
+        let mut reader =
+            Reader { since: range.since_ms.map(rfc3339), range, sent: 0, pending: Vec::new(), mid_line: false };
         if let Err(error) = reader.run(&path, &lives, &sender).await {
             let _ = sender.send(Err(error)).await;
         }
@@ -72,6 +73,8 @@ struct Reader {
     since: Option<String>,
     sent: u64,
     pending: Vec<u8>,
+    /// The last entry was a part of a line, so the next one gets no time stamp.
+    mid_line: bool,
 }
 
 impl Reader {
@@ -134,7 +137,9 @@ impl Reader {
             let whole = self.pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
             let mut out = Vec::new();
             for line in self.pending[..whole].split_inclusive(|byte| *byte == b'\n') {
-                entry(line, self.since.as_deref(), self.range.timestamps, &mut out);
+                let before = out.len();
+                entry(line, self.since.as_deref(), self.range.timestamps && !self.mid_line, &mut out);
+                self.mid_line = out[before..].last().map_or(self.mid_line, |last| *last != b'\n');
             }
             self.pending.drain(..whole);
             if self.pending.len() > ENTRY_BYTES_MAX {
@@ -344,6 +349,8 @@ mod tests {
         check(LogRange { limit_bytes: Some(5), ..all() }, "one\nt").await;
         check(LogRange { since_ms: Some(1_767_225_602_000), ..all() }, "three\n\n").await;
         check(LogRange { timestamps: true, tail_lines: Some(1), ..all() }, "2026-01-01T00:00:03.000000000Z \n").await;
+        let stamped = "2026-01-01T00:00:02.000000000Z three\n2026-01-01T00:00:03.000000000Z \n";
+        check(LogRange { timestamps: true, tail_lines: Some(3), ..all() }, stamped).await;
         check(LogRange { follow: true, tail_lines: Some(1), ..all() }, "\n").await;
         fs::remove_dir_all(dir).unwrap();
     }

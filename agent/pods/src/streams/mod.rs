@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::probes::netns;
 use logs::LogRange;
-use relay::ExecStream;
+use relay::{ExecStream, Peer};
 use visible::{Directory, VisibleContainer, VisiblePod};
 
 /// Which log.
@@ -127,12 +127,13 @@ impl Directory {
             made.exec(spec, request.stdin).await.map_err(|error| StreamError::Failed(error.to_string()))?;
         let (sender, exit) = oneshot::channel();
         let gone = CancellationToken::new();
-        let stream = relay::connect(session.take_io(), request.stdin, exit, gone.clone());
+        let stream = relay::connect(session.take_io(), request.stdin, exit, gone.clone(), Peer::Exec);
+        let tty = request.tty;
         tokio::spawn(async move {
             tokio::select! {
                 code = session.wait() => drop(sender.send(code.map_err(|error| error.to_string()))),
-                // The session goes, and the program with it.
-                () = gone.cancelled() => {}
+                // Dropping the session kills the program.
+                () = gone.cancelled(), if tty => {}
             }
         });
         Ok(stream)
@@ -151,7 +152,8 @@ impl Directory {
         let (sender, exit) = oneshot::channel();
         // Attaching ends well when the streams end; how the container ended is told by the pod's status.
         let _ = sender.send(Ok(0));
-        Ok(relay::connect(attached.io, request.stdin, exit, CancellationToken::new()))
+        let peer = if visible.stdin_once && !visible.tty { Peer::AttachOnce } else { Peer::Attach };
+        Ok(relay::connect(attached.io, request.stdin, exit, CancellationToken::new(), peer))
     }
 
     /// A connection to a port on the pod's own loopback address.

@@ -58,6 +58,8 @@ pub struct VisibleContainer {
     pub previous: Option<PathBuf>,
     /// It has a terminal.
     pub tty: bool,
+    /// Its stdin closes when the first attached client's does.
+    pub stdin_once: bool,
     /// It runs, or will run again: a log may go on.
     pub lives: bool,
 }

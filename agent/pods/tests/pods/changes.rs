@@ -3,11 +3,14 @@
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
 
-use super::fixture::{IMAGE, Test, equal, with};
+use super::fixture::{IMAGE, Test, equal, once, ready, script, with};
 
 pub const TESTS: &[Test] = &[
     ("changes::a_container_looks_into_another_once", looks_into_another_once),
     ("changes::who_writes_too_much_goes_with_its_files", writes_too_much),
+    ("changes::files_that_the_agent_mounts_count_as_ephemeral_storage", mounted_files_count),
+    ("changes::a_last_line_gets_no_newline", a_last_line_gets_no_newline),
+    ("changes::a_pod_stays_ready_right_after_an_image_patch", stays_ready_after_an_image_patch),
 ];
 
 fn looks_into_another_once() -> Result<(), Failed> {
@@ -29,7 +32,7 @@ fn looks_into_another_once() -> Result<(), Failed> {
             ended.is_some_and(|ended| ended.exit_code == 3)
         })
         .await?;
-        equal(node.log("p", "look", false).await?.as_str(), "sleep\u{0}1234\u{0}\n")?;
+        equal(node.log("p", "look", false).await?.as_str(), "sleep\u{0}1234\u{0}")?;
         // Another agent does not start it again either.
         node.stop_agent();
         node.start_agent().await?;
@@ -60,5 +63,51 @@ fn writes_too_much() -> Result<(), Failed> {
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
         Ok(())
+    })
+}
+
+fn mounted_files_count() -> Result<(), Failed> {
+    with(async |node| {
+        let limits = json!({"resources": {"limits": {"ephemeral-storage": "1Mi"}}});
+        for (name, file) in [("message", "/dev/termination-log"), ("hosts", "/etc/hosts")] {
+            let text = format!("head -c 3000000 /dev/zero >>{file}; exec sleep 1000");
+            node.apply(name, once(&[script("c", &text, limits.clone())], json!({})));
+        }
+        node.until_event("message", "Evicted").await?;
+        node.until_event("hosts", "Evicted").await
+    })
+}
+
+fn a_last_line_gets_no_newline() -> Result<(), Failed> {
+    with(async |node| {
+        let policy = json!({"terminationMessagePolicy": "FallbackToLogsOnError"});
+        node.apply("p", once(&[script("c", "printf DONE; exit 1", policy)], json!({})));
+        node.until_phase("p", "Failed").await?;
+        let status = json!(node.status("p"));
+        equal(&status["containerStatuses"][0]["state"]["terminated"]["message"], &json!("DONE"))?;
+        equal(node.log("p", "c", false).await?.as_str(), "DONE")
+    })
+}
+
+fn stays_ready_after_an_image_patch() -> Result<(), Failed> {
+    with(async |node| {
+        let apply = |image: &str, generation: i64| {
+            let sidecar = script("s", "exec sleep 1000", json!({"image": image, "restartPolicy": "Always"}));
+            let more = json!({"restartPolicy": "Always", "initContainers": [sidecar]});
+            let mut pod = once(&[script("c", "exec sleep 1000", json!({"image": image}))], more);
+            pod["metadata"] = json!({"generation": generation});
+            node.apply("p", pod);
+        };
+        apply(IMAGE, 1);
+        node.until_ready("p").await?;
+        let (id, patched) = (node.runtime.images().resolve(IMAGE).ok_or("no image")?.id, std::time::Instant::now());
+        apply(id.as_str(), 2);
+        node.until("it is replaced", |news| {
+            !ready(&news.statuses["p"]) || json!(news.statuses["p"])["containerStatuses"][0]["restartCount"] == 1
+        })
+        .await?;
+        equal(patched.elapsed().as_secs() >= 1, true)?;
+        node.until("the sidecar too", |news| json!(news.statuses["p"])["initContainerStatuses"][0]["restartCount"] == 1)
+            .await
     })
 }

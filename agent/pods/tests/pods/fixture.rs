@@ -13,8 +13,9 @@ use k8s_openapi::api::core::v1::{PersistentVolume, Pod, PodStatus};
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
 use skiff_pods::{
-    Bounds, Desired, HostPort, Lease, LogRange, LogRequest, NodeCapacity, PodEvent, PodIdentity, PodNetwork, Pods,
-    PodsConfig, PodsDeps, PressureConfig, RegistryImages, Report, RuntimeClasses, TokenRequest, TokenSource,
+    Bounds, Desired, HostPort, Lease, LogRange, LogRequest, NodeCapacity, NodeSource, PodEvent, PodIdentity,
+    PodNetwork, Pods, PodsConfig, PodsDeps, PressureConfig, RegistryImages, Report, RuntimeClasses, TokenRequest,
+    TokenSource,
 };
 use skiff_runtime::{ImageBuilder, ImageConfig, ImageStore, Runtime, RuntimeConfig, boottime_ms};
 use skiff_volumes::{Cluster, KubeletDir, Mounts};
@@ -92,6 +93,16 @@ impl RuntimeClasses for Classes {
     }
 }
 
+/// A Node with the label `disk=ssd`.
+struct Labelled;
+
+impl NodeSource for Labelled {
+    fn node(&self) -> BoxFuture<'static, Result<k8s_openapi::api::core::v1::Node, String>> {
+        let node = json!({"metadata": {"name": "node-1", "labels": {"disk": "ssd"}}});
+        async { serde_json::from_value(node).map_err(|error| error.to_string()) }.boxed()
+    }
+}
+
 struct Tokens;
 
 impl TokenSource for Tokens {
@@ -140,8 +151,9 @@ impl Node {
             cluster_dns: vec!["10.43.0.10".into()],
             cluster_domain: "cluster.local".into(),
             capacity: NodeCapacity { cpu_millis: 2000, memory_bytes: 4 << 30, ephemeral_storage_bytes: 0 },
+            max_pods: 110,
             pod_pids_max: 200,
-            bounds: Bounds { log_bytes: 10 << 20, log_files: 5, memory_throttling: None },
+            bounds: Bounds { log_bytes: 10 << 20, log_files: 5, memory_throttling: None, seccomp_default: false },
             allowed_unsafe_sysctls: vec!["kernel.*".into()],
             pressure: PressureConfig::none(),
         };
@@ -150,6 +162,7 @@ impl Node {
         let deps = PodsDeps {
             runtime: runtime.clone(),
             classes: Arc::new(Classes),
+            node: Arc::new(Labelled),
             devices: skiff_devices::Devices::open(dir.join("devices.json"), String::new()),
             network: Arc::new(Loopback::default()),
             claims: skiff_devices::Claims::open(dir.join("claims.json"), mounts.clone()),
@@ -329,6 +342,8 @@ pub fn shell_image(store: &ImageStore) -> Result<(), Failed> {
 }
 
 /// `skiff-echo PORT FILE`: answers every HTTP request with 200 while FILE exists, else with 503; and prints it.
+///
+/// `/sick` always fails, `/to?LOCATION` redirects, and `/loop` redirects to itself.
 pub fn maybe_echo() {
     use std::io::{Read, Write};
     let mut arguments = std::env::args();
@@ -344,8 +359,14 @@ pub fn maybe_echo() {
         if count == 0 {
             continue;
         }
-        print!("{}", String::from_utf8_lossy(&request[..count]));
-        let status = if Path::new(&file).exists() { "200 OK" } else { "503 Service Unavailable" };
+        let request = String::from_utf8_lossy(&request[..count]);
+        print!("{request}");
+        let status = match request.split(' ').nth(1).unwrap_or_default() {
+            "/loop" => "302 Found\r\nLocation: loop".to_owned(),
+            path if path.starts_with("/to?") => format!("302 Found\r\nLocation: {}", &path[4..]),
+            path if path != "/sick" && Path::new(&file).exists() => "200 OK".to_owned(),
+            _ => "503 Service Unavailable".to_owned(),
+        };
         let _ = write!(stream, "HTTP/1.1 {status}\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok");
     }
     std::process::exit(0);

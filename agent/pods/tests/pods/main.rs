@@ -1,5 +1,6 @@
 //! Real pods, driven by a level as the agent drives them: needs root, and removes whatever it makes.
 
+mod admission;
 mod changes;
 mod fixture;
 mod given;
@@ -12,9 +13,11 @@ mod losses;
 mod mounts;
 mod probes;
 mod refused;
+mod resources;
 mod restarts;
 mod streams;
 mod users;
+mod volumes;
 
 use fixture::Test;
 use libtest_mimic::{Arguments, Failed, Trial};
@@ -26,6 +29,9 @@ fn main() {
     let arguments = Arguments::from_args();
     let missing = !nix::unistd::Uid::effective().is_root() && std::env::var_os("CI").is_none();
     let tables: [&[Test]; _] = [
+        admission::TESTS,
+        resources::TESTS,
+        volumes::TESTS,
         life::TESTS,
         changes::TESTS,
         kept::TESTS,

@@ -5,9 +5,13 @@ use std::time::Instant;
 use libtest_mimic::Failed;
 use serde_json::json;
 
-use super::fixture::{Test, equal, once, script, with};
+use super::fixture::{Test, equal, once, ready, script, with};
 
-pub const TESTS: &[Test] = &[("probes::when_whom_and_what", when_whom_and_what)];
+pub const TESTS: &[Test] = &[
+    ("probes::when_whom_and_what", when_whom_and_what),
+    ("probes::redirects_to_the_same_host_are_followed", redirects_to_the_same_host_are_followed),
+    ("probes::an_http_hook_accepts_any_status", an_http_hook_accepts_any_status),
+];
 
 fn when_whom_and_what() -> Result<(), Failed> {
     with(async |node| {
@@ -18,8 +22,47 @@ fn when_whom_and_what() -> Result<(), Failed> {
         node.until_ready("p").await?;
         // The delay and one period; of the container's age only whole seconds may be known.
         equal(begun.elapsed().as_secs() >= 2, true)?;
-        let asked = "GET /well HTTP/1.1\r\naccept: */*\r\nconnection: close\r\nuser-agent: kube-probe/1.36\r\nhost: localhost:80\r\nx-word: given\r\n\r\n";
+        let asked = "GET /well HTTP/1.1\r\nHost: localhost:80\r\nUser-Agent: kube-probe/1.36\r\nAccept: */*\r\nConnection: close\r\nX-Word: given\r\n\r\n";
         // Its log is written beside its answers: the first request is there for sure, a period later.
         equal(node.log("p", "c", false).await?.get(..asked.len()), Some(asked))
+    })
+}
+
+fn redirects_to_the_same_host_are_followed() -> Result<(), Failed> {
+    with(async |node| {
+        for (name, path) in
+            [("fine", "/to?/well"), ("sick", "/to?/sick"), ("loop", "/loop"), ("away", "/to?http://127.0.0.2/sick")]
+        {
+            let probe = json!({"httpGet": {"port": 80, "path": path}, "periodSeconds": 1, "timeoutSeconds": 9});
+            node.apply(
+                name,
+                once(&[script("c", "exec skiff-echo 80 /v", json!({"readinessProbe": probe}))], json!({})),
+            );
+        }
+        node.until_ready("fine").await?;
+        node.until_ready("away").await?;
+        node.until_event("away", "ProbeWarning").await?;
+        for (name, why) in [("sick", "statuscode: 503"), ("loop", "stopped after 10 redirects")] {
+            node.until(why, |news| news.events.iter().any(|event| event.name == name && event.message.contains(why)))
+                .await?;
+            equal(ready(&node.status(name)), false)?;
+        }
+        Ok(())
+    })
+}
+
+fn an_http_hook_accepts_any_status() -> Result<(), Failed> {
+    with(async |node| {
+        let probe = json!({"tcpSocket": {"port": 80}, "periodSeconds": 1});
+        let more =
+            json!({"readinessProbe": probe, "lifecycle": {"preStop": {"httpGet": {"port": 80, "path": "/sick"}}}});
+        node.apply(
+            "p",
+            once(&[script("c", "exec skiff-echo 80 /v", more)], json!({"terminationGracePeriodSeconds": 2})),
+        );
+        node.until_ready("p").await?;
+        node.change(|desired| desired.pods.remove(&("default".into(), "p".into())));
+        node.until("it is gone", |news| !news.gone.is_empty()).await?;
+        equal(node.happened("FailedPreStopHook", "").is_ok(), false)
     })
 }

@@ -15,6 +15,8 @@ pub const TESTS: &[Test] = &[
     ("streams::a_slow_reader_loses_nothing", a_slow_reader_loses_nothing),
     ("streams::an_attached_slow_reader_loses_nothing", an_attached_slow_reader_loses_nothing),
     ("streams::a_client_that_goes_ends_the_session", a_client_that_goes_ends_the_session),
+    ("streams::an_exec_finishes_after_its_client_has_left", an_exec_finishes_after_its_client_has_left),
+    ("streams::the_end_of_input_detaches_and_leaves_stdin_open", the_end_of_input_detaches),
     ("streams::a_terminal_has_its_size_from_the_start", a_terminal_has_its_size_from_the_start),
 ];
 
@@ -128,8 +130,9 @@ fn an_attached_slow_reader_loses_nothing() -> Result<(), Failed> {
 fn a_client_that_goes_ends_the_session() -> Result<(), Failed> {
     with(async |node| {
         let streams = idle(node).await?;
+        // Without a terminal, only a program that writes without end is stopped.
         for (tty, script) in
-            [(false, "sleep 777 & sleep 778 & echo on; wait"), (true, "sleep 777 & sleep 778 & echo on; wait")]
+            [(false, "exec head -c 777000000000 /dev/zero"), (true, "sleep 777 & sleep 778 & echo on; wait")]
         {
             let mut exec = streams.exec(&ExecRequest { tty, ..request("c", &["sh", "-c", script], true) }).await?;
             next(&mut exec).await?;
@@ -235,5 +238,35 @@ fn a_followed_log_ends_with_its_instance() -> Result<(), Failed> {
         }
         equal(str::from_utf8(&heard)?, "first\nlast\n")?;
         node.until_log("p", "c", "again\n").await
+    })
+}
+
+fn an_exec_finishes_after_its_client_has_left() -> Result<(), Failed> {
+    with(async |node| {
+        let streams = idle(node).await?;
+        let script = "sleep 0.3; echo unheard; cat >/tmp/copy; stat -c %s /tmp/copy >/proc/1/fd/1";
+        let exec = streams.exec(&request("c", &["sh", "-c", script], true)).await?;
+        for _ in 0..4 {
+            exec.stdin.as_ref().ok_or("no input")?.send(Bytes::from(vec![b'x'; 50_000])).await?;
+        }
+        drop(exec);
+        node.until_log("p", "c", "200000\n").await
+    })
+}
+
+fn the_end_of_input_detaches() -> Result<(), Failed> {
+    with(async |node| {
+        let container =
+            json!({"name": "c", "image": IMAGE, "stdin": true, "command": ["sh", "-c", "cat; echo closed"]});
+        node.apply("p", json!({"spec": {"terminationGracePeriodSeconds": 0, "containers": [container]}}));
+        node.until_ready("p").await?;
+        let streams = node.pods.as_ref().ok_or("no agent")?.streams().clone();
+        for line in ["one\n", "two\n"] {
+            let mut attached = streams.attach(&request("c", &[], true)).await?;
+            attached.stdin.take().ok_or("no input")?.send(Bytes::from(line)).await?;
+            let rest = async { while attached.output.recv().await.is_some() {} };
+            tokio::time::timeout(std::time::Duration::from_secs(20), rest).await?;
+        }
+        node.until_log("p", "c", "one\ntwo\n").await
     })
 }

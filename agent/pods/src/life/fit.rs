@@ -1,0 +1,256 @@
+//! Node admission: whether a new pod fits beside the pods that this node already runs.
+//!
+//! The scheduler checks the same, but a pod with `nodeName` bypasses it. Reasons and messages are the kubelet's.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use k8s_openapi::api::core::v1::{Node, Pod};
+use skiff_api::requirement::NodeTerm;
+
+use crate::desired::Desired;
+use crate::life::observed::End;
+use crate::life::restart::is_sidecar;
+use crate::objects::Key;
+use crate::spec::critical::is_critical;
+use crate::spec::resources::{NodeCapacity, amount, pod_requests};
+use crate::spec::translate::identity;
+
+/// The resources whose allocatable amount the agent knows by itself, in the order in which they are checked.
+const OWN: [&str; 4] = ["pods", "cpu", "memory", "ephemeral-storage"];
+
+/// What a pod takes of its node.
+#[derive(Debug, Clone, Default)]
+pub struct Footprint {
+    key: Key,
+    /// Thousandths for `cpu`, units for the rest.
+    requests: BTreeMap<String, i64>,
+    /// Host IPs by port and protocol; an empty one stands for all.
+    ports: BTreeMap<(i32, String), BTreeSet<String>>,
+}
+
+impl Footprint {
+    pub fn of(pod: &Pod) -> Footprint {
+        let (id, list) = (identity(pod), pod_requests(pod));
+        let amounts = list.keys().filter_map(|name| Some((name.clone(), amount(Some(&list), name)?)));
+        let mut footprint =
+            Footprint { key: (id.namespace, id.name), requests: amounts.collect(), ..Footprint::default() };
+        footprint.requests.insert("pods".into(), 1);
+        // A ResourceClaim provides these.
+        let claimed = pod.status.as_ref().and_then(|status| status.extended_resource_claim_status.as_ref());
+        for mapping in claimed.iter().flat_map(|claimed| &claimed.request_mappings) {
+            footprint.requests.remove(&mapping.resource_name);
+        }
+        let lasting = pod.spec.iter().flat_map(|spec| {
+            spec.containers.iter().chain(spec.init_containers.iter().flatten().filter(|one| is_sidecar(one)))
+        });
+        for port in lasting.flat_map(|container| container.ports.iter().flatten()) {
+            let Some(number @ 1..) = port.host_port else { continue };
+            let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".into());
+            let ip = port.host_ip.clone().filter(|ip| ip != "0.0.0.0").unwrap_or_default();
+            footprint.ports.entry((number, protocol)).or_default().insert(ip);
+        }
+        footprint
+    }
+
+    fn shares_a_port(&self, other: &Footprint) -> bool {
+        let both = self.ports.iter().filter_map(|(port, ours)| Some((ours, other.ports.get(port)?)));
+        both.into_iter().any(|(ours, theirs)| ours.contains("") || theirs.contains("") || !ours.is_disjoint(theirs))
+    }
+}
+
+/// What a node offers.
+pub struct Offer<'a> {
+    pub capacity: NodeCapacity,
+    pub max_pods: u32,
+    /// The Node object, for labels and other resources. Without it, the scheduler's decision on those stands.
+    pub node: Option<&'a Node>,
+}
+
+impl Offer<'_> {
+    /// None for a resource that the node does not list, such as a cluster-level one.
+    fn allocatable(&self, name: &str) -> Option<i64> {
+        match name {
+            "pods" => Some(self.max_pods.into()),
+            "cpu" => Some(self.capacity.cpu_millis),
+            "memory" => Some(self.capacity.memory_bytes),
+            "ephemeral-storage" => Some(self.capacity.ephemeral_storage_bytes).filter(|bytes| *bytes > 0),
+            _ => amount(self.node?.status.as_ref()?.allocatable.as_ref(), name),
+        }
+    }
+}
+
+/// Whether the check of this pod depends on the Node object.
+pub fn needs_node(pod: &Pod, footprint: &Footprint) -> bool {
+    let has_selector = pod.spec.iter().any(|spec| spec.node_selector.iter().any(|labels| !labels.is_empty()));
+    has_selector || required_terms(pod).is_some() || footprint.requests.keys().any(|name| !OWN.contains(&name.as_str()))
+}
+
+fn required_terms(pod: &Pod) -> Option<impl Iterator<Item = NodeTerm>> {
+    let affinity = pod.spec.as_ref()?.affinity.as_ref()?.node_affinity.as_ref()?;
+    Some(
+        affinity
+            .required_during_scheduling_ignored_during_execution
+            .as_ref()?
+            .node_selector_terms
+            .iter()
+            .map(NodeTerm::of),
+    )
+}
+
+fn matches(pod: &Pod, node: &Node) -> bool {
+    let (name, labels) =
+        (node.metadata.name.as_deref().unwrap_or_default(), node.metadata.labels.clone().unwrap_or_default());
+    let mut selector = pod.spec.iter().flat_map(|spec| spec.node_selector.iter().flatten());
+    selector.all(|(key, value)| labels.get(key) == Some(value))
+        && required_terms(pod).is_none_or(|mut terms| terms.any(|term| term.matches(name, &labels)))
+}
+
+/// How a pod ends that does not fit; none if it does.
+fn rejection(pod: &Pod, own: &Footprint, others: &[&Footprint], offer: &Offer<'_>) -> Option<End> {
+    let end = |reason: &str, why: &str| {
+        Some(End { failed: true, reason: reason.into(), message: format!("Pod was rejected: {why}") })
+    };
+    if pod.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/os")).is_some_and(|os| os != "linux") {
+        let why = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
+        return end("PodOSSelectorNodeLabelDoesNotMatch", why);
+    }
+    let names = OWN.into_iter().chain(own.requests.keys().map(String::as_str).filter(|name| !OWN.contains(name)));
+    // A kubelet evicts others for a critical pod. Here it overcommits the node, and node-pressure eviction handles a real shortage.
+    for name in names.filter(|_| !is_critical(pod)) {
+        let (Some(requested @ 1..), Some(capacity)) = (own.requests.get(name).copied(), offer.allocatable(name)) else {
+            continue;
+        };
+        let used = others.iter().filter_map(|other| other.requests.get(name).copied()).fold(0, i64::saturating_add);
+        if requested.saturating_add(used) > capacity {
+            let why = format!(
+                "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
+            );
+            return end(&format!("OutOf{name}"), &why);
+        }
+    }
+    if offer.node.is_some_and(|node| !matches(pod, node)) {
+        return end("NodeAffinity", "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector");
+    }
+    if others.iter().any(|other| own.shares_a_port(other)) {
+        return end(
+            "NodePorts",
+            "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports",
+        );
+    }
+    None
+}
+
+/// The admitted pods that have not terminated, by UID.
+pub type Occupancy = Arc<Mutex<BTreeMap<String, Footprint>>>;
+
+/// One pod's entry in the [`Occupancy`]. Dropping it removes the entry.
+pub struct Occupant {
+    all: Occupancy,
+    uid: String,
+}
+
+impl Occupant {
+    pub fn new(all: Occupancy, uid: String) -> Occupant {
+        Occupant { all, uid }
+    }
+
+    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Footprint>> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Enters the pod if it fits; otherwise returns how it ends.
+    pub fn admit(&self, pod: &Pod, offer: &Offer<'_>, level: &Desired) -> Option<End> {
+        let (own, mut all) = (Footprint::of(pod), self.all());
+        // The scheduler no longer counts a pod whose object is gone or terminal, though its containers may still be stopping.
+        let exists = |uid: &str, other: &Footprint| {
+            let listed = level.pods.get(&other.key).filter(|listed| listed.metadata.uid.as_deref() == Some(uid));
+            let phase = listed.map(|listed| listed.status.as_ref().and_then(|status| status.phase.as_deref()));
+            phase.map_or(!level.synced, |phase| !matches!(phase, Some("Succeeded" | "Failed")))
+        };
+        let others = all.iter().filter(|(uid, other)| **uid != self.uid && exists(uid, other));
+        let end = rejection(pod, &own, &others.map(|(_, other)| other).collect::<Vec<_>>(), offer);
+        if end.is_none() {
+            all.insert(self.uid.clone(), own);
+        }
+        end
+    }
+
+    /// Enters a pod that was admitted earlier, or records its resize.
+    pub fn set(&self, footprint: Footprint) {
+        self.all().insert(self.uid.clone(), footprint);
+    }
+
+    pub fn release(&self) {
+        self.all().remove(&self.uid);
+    }
+}
+
+impl Drop for Occupant {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    /// The reason for which a pod with this spec is rejected beside one with 1 CPU, 1 GPU and two host ports.
+    fn reason(spec: Value) -> String {
+        let pod = |spec: Value| -> Pod { serde_json::from_value(json!({ "spec": spec })).unwrap() };
+        let ports = json!([{"hostPort": 80}, {"hostPort": 53, "hostIP": "192.0.2.1", "protocol": "UDP"}]);
+        let other = pod(
+            json!({"containers": [{"ports": ports, "resources": {"requests": {"cpu": "1", "a.example/gpu": "1"}}}]}),
+        );
+        let node = json!({"metadata": {"name": "n", "labels": {"disk": "ssd"}}, "status": {"allocatable": {"a.example/gpu": "2"}}});
+        let node = serde_json::from_value(node).unwrap();
+        let capacity = NodeCapacity { cpu_millis: 2000, memory_bytes: 1000, ephemeral_storage_bytes: 1000 };
+        let (pod, offer) = (pod(spec), Offer { capacity, max_pods: 2, node: Some(&node) });
+        rejection(&pod, &Footprint::of(&pod), &[&Footprint::of(&other)], &offer)
+            .map(|end| end.reason)
+            .unwrap_or_default()
+    }
+
+    #[test]
+    fn requests_must_fit_beside_the_other_pods() {
+        let requests = |name: &str, amount: &str| json!({"containers": [{"resources": {"requests": {name: amount}}}]});
+        for (name, fits, too_much) in [
+            ("cpu", "1", "1001m"),
+            ("memory", "1k", "1001"),
+            ("ephemeral-storage", "1k", "1Ki"),
+            ("a.example/gpu", "1", "2"),
+        ] {
+            assert_eq!(reason(requests(name, fits)), "");
+            assert_eq!(reason(requests(name, too_much)), format!("OutOf{name}"));
+        }
+        assert_eq!(reason(requests("a.example/unlisted", "9")), "");
+        assert_eq!(reason(json!({"resources": {"requests": {"cpu": "1"}}, "overhead": {"cpu": "1m"}})), "OutOfcpu");
+        assert_eq!(reason(json!({"resources": {"requests": {"cpu": "9"}}, "priority": 2_000_000_000})), "");
+    }
+
+    #[test]
+    fn host_ports_conflict_by_protocol_and_address() {
+        let check = |port: Value, expect: &str| {
+            assert_eq!(reason(json!({"containers": [{"ports": [port]}]})), expect, "{port}")
+        };
+        check(json!({"hostPort": 80, "hostIP": "192.0.2.2"}), "NodePorts");
+        check(json!({"hostPort": 80, "protocol": "UDP"}), "");
+        check(json!({"hostPort": 53, "protocol": "UDP", "hostIP": "0.0.0.0"}), "NodePorts");
+        check(json!({"hostPort": 53, "protocol": "UDP", "hostIP": "192.0.2.1"}), "NodePorts");
+        check(json!({"hostPort": 53, "protocol": "UDP", "hostIP": "192.0.2.2"}), "");
+        check(json!({"containerPort": 80}), "");
+    }
+
+    #[test]
+    fn selector_and_affinity_must_match_the_node() {
+        assert_eq!(reason(json!({"nodeSelector": {"disk": "ssd"}})), "");
+        assert_eq!(reason(json!({"nodeSelector": {"disk": "hdd"}})), "NodeAffinity");
+        for (name, expect) in [("n", ""), ("other", "NodeAffinity")] {
+            let terms = json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [name]}]}]);
+            let required = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}});
+            assert_eq!(reason(json!({"affinity": {"nodeAffinity": required}})), expect);
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Limits on what the agent builds from a pod's spec.
+//!
+//! References multiply: a small spec can name one large value many times. Each budget is charged before the bytes are copied.
+
+use std::cell::Cell;
+
+use k8s_openapi::api::core::v1::Pod;
+
+/// A container's environment, and again its command line. Linux starts no program with more than 2 MiB of both by default.
+const CONTAINER_BYTES_MAX: usize = 4 << 20;
+/// The same for all containers of a pod together.
+const POD_BYTES_MAX: usize = 64 << 20;
+/// The files of a pod's configMap, secret, downwardAPI and projected volumes.
+pub const FILES_BYTES_MAX: usize = 64 << 20;
+
+/// Bytes that may still be built.
+#[derive(Debug, Clone)]
+pub struct Budget {
+    what: &'static str,
+    limit: usize,
+    left: Cell<usize>,
+}
+
+impl Budget {
+    /// `what` names the subject in the error.
+    pub fn new(what: &'static str, limit: usize) -> Budget {
+        Budget { what, limit, left: Cell::new(limit) }
+    }
+
+    /// One container's share of its pod's budget.
+    pub fn of_container(what: &'static str, pod: &Pod) -> Budget {
+        let count = pod.spec.as_ref().map_or(0, |spec| {
+            spec.containers.len()
+                + spec.init_containers.iter().flatten().count()
+                + spec.ephemeral_containers.iter().flatten().count()
+        });
+        Budget::new(what, CONTAINER_BYTES_MAX.min(POD_BYTES_MAX / count.max(1)))
+    }
+
+    pub fn charge(&self, bytes: usize) -> Result<(), String> {
+        let left = self.left.get().checked_sub(bytes);
+        let exceeded = || format!("{} would exceed the limit of {} bytes; refer to less data", self.what, self.limit);
+        self.left.set(left.ok_or_else(exceeded)?);
+        Ok(())
+    }
+
+    /// Expands `$(NAME)` in `text`, and charges each value that is inserted.
+    pub fn expand<'a>(&self, text: &str, lookup: impl Fn(&str) -> Option<&'a str>) -> Result<String, String> {
+        // No reference ends in the tail, and a search for the end of each `$(` there would take quadratic time.
+        let (head, tail) = text.split_at(text.rfind(')').map_or(0, |at| at + 1));
+        let error = Cell::new(None);
+        let expanded = skiff_api::expand::expand(head, |name| {
+            let value = lookup(name)?;
+            self.charge(value.len()).map(|()| value.to_owned()).map_err(|why| error.set(Some(why))).ok()
+        });
+        error.take().map_or_else(|| Ok(expanded + &tail.replace("$$", "$")), Err)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expansion_within_the_budget_is_unchanged() {
+        let lookup = |name: &str| (name == "A").then_some("value");
+        for text in ["", "$(A)", "$(A)$$(A", "$$$(A)$$$", "$(B)$($(", "$$)$$", "é$(A)é$"] {
+            let expect = skiff_api::expand::expand(text, |name| lookup(name).map(str::to_owned));
+            assert_eq!(Budget::new("it", 5).expand(text, lookup), Ok(expect), "{text}");
+        }
+        assert!(Budget::new("it", 9).expand("$(A)$(A)", lookup).unwrap_err().contains("limit of 9 bytes"));
+    }
+}

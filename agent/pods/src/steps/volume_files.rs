@@ -1,0 +1,90 @@
+//! Creates a pod's volume directories and writes its configMap, secret, downwardAPI and projected volumes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use skiff_runtime::{Make, Pod as RuntimePod};
+
+use crate::spec::budget::{Budget, FILES_BYTES_MAX};
+use crate::spec::resources::pod_limit;
+use crate::storage::atomic::{self, Files};
+use crate::storage::mount_points::{self, MountPoint};
+use crate::storage::projection::{Sources, fs_group};
+use crate::storage::volumes::{self, Content, Place, Places};
+
+/// The files of each projected volume by its name, or why it has none.
+type Rendered<'a> = BTreeMap<&'a str, Result<Files<'a>, String>>;
+
+/// Writes each volume even if another fails, so that a running pod still gets a new token when one of its ConfigMaps is gone. Returns the first error.
+///
+/// `first`: no container has run in this sandbox. Later calls leave the modes that containers have set.
+pub fn write(sources: &Sources<'_>, made: &RuntimePod, at: Places<'_>, first: bool) -> Result<(), String> {
+    let places = volumes::places(sources.pod, at)?;
+    let (rendered, points) = (render(sources, &places), mount_points::by_volume(sources.pod));
+    let group = fs_group(sources.pod);
+    let write = |place: &Place| {
+        if first {
+            volumes::make(place, group)?;
+        }
+        let dir = reachable(place, made)?;
+        if first && place.content == Content::Empty && place.tmpfs.is_some() && group.is_some() {
+            volumes::share(&dir, group, 0o1777).map_err(|error| error.to_string())?;
+        }
+        let Some(files) = rendered.get(place.name.as_str()) else { return Ok(()) };
+        atomic::write(&dir, files.as_ref()?, group).map_err(|error| error.to_string())?;
+        make_mount_points(&dir, points.get(place.name.as_str()), &rendered)
+    };
+    let named = |place: &Place| {
+        write(place).map_err(|error| format!("MountVolume.SetUp failed for volume {:?} : {error}", place.name))
+    };
+    places.iter().map(named).fold(Ok(()), Result::and)
+}
+
+/// Renders all volumes within the pod's budget. Those in memory must also fit into its memory limit.
+pub fn render<'a>(sources: &Sources<'a>, places: &[Place]) -> Rendered<'a> {
+    let volumes = sources.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let mut volumes: Vec<_> = volumes.zip(places).filter(|(_, place)| place.content == Content::Files).collect();
+    // Tokens expire, so they come before anything that could use up the budget.
+    volumes.sort_by_key(|(volume, _)| {
+        !volume
+            .projected
+            .iter()
+            .flat_map(|all| all.sources.iter().flatten())
+            .any(|one| one.service_account_token.is_some())
+    });
+    let all = Budget::new("the pod's projected files", FILES_BYTES_MAX);
+    let limit = pod_limit(sources.pod, "memory").and_then(|bytes| usize::try_from(bytes).ok());
+    let in_memory = Budget::new(
+        "the secret and projected volumes, which must fit into the pod's memory limit,",
+        limit.unwrap_or(usize::MAX),
+    );
+    let rendered = volumes.into_iter().map(|(volume, place)| {
+        let files = sources.render(volume, &all).and_then(|files| {
+            let bytes = files.values().map(|file| file.bytes.len()).sum();
+            in_memory.charge(if place.tmpfs.is_some() { bytes } else { 0 }).map(|()| files)
+        });
+        (volume.name.as_str(), files)
+    });
+    rendered.collect()
+}
+
+fn make_mount_points(
+    dir: &std::path::Path,
+    points: Option<&BTreeSet<MountPoint>>,
+    rendered: &Rendered<'_>,
+) -> Result<(), String> {
+    points.into_iter().flatten().try_for_each(|point| {
+        let files = rendered.get(point.volume.as_str()).and_then(|files| files.as_ref().ok());
+        let is_file = files.zip(point.part.as_deref()).is_some_and(|(files, part)| files.contains_key(part));
+        let made = mount_points::make(dir, &point.path, if is_file { Make::File } else { Make::Dir });
+        made.map_err(|error| format!("make the mount point {}: {error}", point.path.display()))
+    })
+}
+
+/// Volumes in memory are in the helper's mount namespace.
+fn reachable(place: &Place, made: &RuntimePod) -> Result<PathBuf, String> {
+    match place.tmpfs {
+        Some(_) => made.through_helper(&place.path).map_err(|error| error.to_string()),
+        None => Ok(place.path.clone()),
+    }
+}

@@ -1,0 +1,291 @@
+//! The content of configMap, secret, downwardAPI and projected volumes.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{
+    Container, DownwardAPIVolumeFile, KeyToPath, Pod, ServiceAccountTokenProjection, Volume,
+};
+
+use crate::desired::Desired;
+use crate::objects::Key;
+use crate::spec::budget::Budget;
+use crate::spec::fields::{Situation, field};
+use crate::spec::resources::{NodeCapacity, containers, inherit_limits, resource_field};
+use crate::storage::atomic::{File, Files};
+use crate::traits::TokenRequest;
+
+/// Files and directories take whole pages, in memory and on disk.
+const PAGE_BYTES: usize = 4096;
+
+/// The tokens that a pod's volumes hold.
+pub fn token_requests(pod: &Pod) -> Vec<TokenRequest> {
+    let Some(spec) = &pod.spec else { return Vec::new() };
+    let sources = spec
+        .volumes
+        .iter()
+        .flatten()
+        .filter_map(|volume| volume.projected.as_ref())
+        .flat_map(|projected| projected.sources.iter().flatten());
+    let tokens = sources.filter_map(|source| source.service_account_token.as_ref());
+    let account = spec.service_account_name.clone().filter(|name| !name.is_empty()).unwrap_or_else(|| "default".into());
+    tokens
+        .map(|token| TokenRequest {
+            namespace: pod.metadata.namespace.clone().unwrap_or_default(),
+            service_account: account.clone(),
+            audience: token.audience.clone().unwrap_or_default(),
+            expiration_seconds: token.expiration_seconds.unwrap_or(3600),
+            pod_name: pod.metadata.name.clone().unwrap_or_default(),
+            pod_uid: pod.metadata.uid.clone().unwrap_or_default(),
+        })
+        .collect()
+}
+
+/// What rendering looks at.
+pub struct Sources<'a> {
+    /// The pod.
+    pub pod: &'a Pod,
+    /// Objects.
+    pub desired: &'a Desired,
+    /// Addresses and names.
+    pub situation: &'a Situation,
+    /// For resource fields.
+    pub node: NodeCapacity,
+    /// Tokens by audience and expiration.
+    pub tokens: &'a BTreeMap<(String, i64), String>,
+}
+
+/// The files of one volume while they are collected.
+struct Output<'a, 'b> {
+    files: Files<'a>,
+    default_mode: i32,
+    budget: &'b Budget,
+}
+
+/// Which keys of which ConfigMap or Secret.
+struct Selection<'a> {
+    name: &'a str,
+    items: &'a [KeyToPath],
+    optional: bool,
+}
+
+impl<'a> Selection<'a> {
+    fn new(name: &'a str, items: Option<&'a [KeyToPath]>, optional: Option<bool>) -> Selection<'a> {
+        Selection { name, items: items.unwrap_or_default(), optional: optional == Some(true) }
+    }
+
+    fn missing(&self, kind: &str) -> Result<(), String> {
+        if self.optional { Ok(()) } else { Err(format!("{kind} {:?} not found", self.name)) }
+    }
+}
+
+impl<'a> Output<'a, '_> {
+    fn add(
+        &mut self,
+        path: &'a str,
+        bytes: Cow<'a, [u8]>,
+        mode: Option<i32>,
+        owner: Option<u32>,
+    ) -> Result<(), String> {
+        let pages = bytes.len().div_ceil(PAGE_BYTES).max(1) + path.matches('/').count();
+        self.budget.charge(pages * PAGE_BYTES)?;
+        self.files.insert(path, File { bytes, mode: mode.unwrap_or(self.default_mode) as u32, owner });
+        Ok(())
+    }
+
+    /// Adds the selected keys of an object, or `all` of them if none is selected.
+    fn select(
+        &mut self,
+        kind: &str,
+        selection: &Selection<'a>,
+        mut all: impl Iterator<Item = (&'a String, &'a [u8])>,
+        get: impl Fn(&str) -> Option<&'a [u8]>,
+    ) -> Result<(), String> {
+        if selection.items.is_empty() {
+            return all.try_for_each(|(key, bytes)| self.add(key, bytes.into(), None, None));
+        }
+        selection.items.iter().try_for_each(|item| match get(&item.key) {
+            Some(bytes) => self.add(&item.path, bytes.into(), item.mode, None),
+            None if selection.optional => Ok(()),
+            None => Err(format!("{kind} {:?} references non-existent key: {}", selection.name, item.key)),
+        })
+    }
+}
+
+impl<'a> Sources<'a> {
+    /// The files of a volume whose content follows objects. Each is charged to `budget`.
+    pub fn render(&self, volume: &'a Volume, budget: &Budget) -> Result<Files<'a>, String> {
+        let mut out = Output { files: Files::new(), default_mode: 0o644, budget };
+        if let Some(source) = &volume.config_map {
+            out.default_mode = source.default_mode.unwrap_or(0o644);
+            self.config_map(&mut out, &Selection::new(&source.name, source.items.as_deref(), source.optional))?;
+        } else if let Some(source) = &volume.secret {
+            out.default_mode = source.default_mode.unwrap_or(0o644);
+            let name = source.secret_name.as_deref().unwrap_or_default();
+            self.secret(&mut out, &Selection::new(name, source.items.as_deref(), source.optional))?;
+        } else if let Some(source) = &volume.downward_api {
+            out.default_mode = source.default_mode.unwrap_or(0o644);
+            self.downward(&mut out, source.items.as_deref())?;
+        } else if let Some(source) = &volume.projected {
+            out.default_mode = source.default_mode.unwrap_or(0o644);
+            for part in source.sources.iter().flatten() {
+                if let Some(part) = &part.config_map {
+                    self.config_map(&mut out, &Selection::new(&part.name, part.items.as_deref(), part.optional))?;
+                } else if let Some(part) = &part.secret {
+                    self.secret(&mut out, &Selection::new(&part.name, part.items.as_deref(), part.optional))?;
+                } else if let Some(part) = &part.downward_api {
+                    self.downward(&mut out, part.items.as_deref())?;
+                } else if let Some(part) = &part.service_account_token {
+                    self.token(&mut out, part)?;
+                } else {
+                    return Err("a projected source of a kind that this node cannot provide".into());
+                }
+            }
+        }
+        Ok(out.files)
+    }
+
+    fn key(&self, name: &str) -> Key {
+        (self.pod.metadata.namespace.clone().unwrap_or_default(), name.to_owned())
+    }
+
+    fn config_map(&self, out: &mut Output<'a, '_>, selection: &Selection<'a>) -> Result<(), String> {
+        let Some(map) = self.desired.config_maps.get(&self.key(selection.name)) else {
+            return selection.missing("configmap");
+        };
+        let text = map.data.iter().flatten().map(|(key, value)| (key, value.as_bytes()));
+        let binary = map.binary_data.iter().flatten().map(|(key, value)| (key, value.0.as_slice()));
+        out.select("configmap", selection, text.chain(binary), |key| {
+            let text = map.data.as_ref().and_then(|data| data.get(key)).map(String::as_bytes);
+            text.or_else(|| Some(map.binary_data.as_ref()?.get(key)?.0.as_slice()))
+        })
+    }
+
+    fn secret(&self, out: &mut Output<'a, '_>, selection: &Selection<'a>) -> Result<(), String> {
+        let Some(secret) = self.desired.secrets.get(&self.key(selection.name)) else {
+            return selection.missing("secret");
+        };
+        let all = secret.data.iter().flatten().map(|(key, value)| (key, value.0.as_slice()));
+        out.select("secret", selection, all, |key| Some(secret.data.as_ref()?.get(key)?.0.as_slice()))
+    }
+
+    fn downward(&self, out: &mut Output<'a, '_>, items: Option<&'a [DownwardAPIVolumeFile]>) -> Result<(), String> {
+        for item in items.unwrap_or_default() {
+            let value = if let Some(reference) = &item.field_ref {
+                field(self.pod, &reference.field_path, self.situation, true)?
+            } else if let Some(reference) = &item.resource_field_ref {
+                let name = reference.container_name.as_deref().unwrap_or_default();
+                let container = containers(self.pod).find(|container| container.name == name);
+                let container = container.ok_or_else(|| format!("container {name:?} not found"))?;
+                resource_field(
+                    &inherit_limits(container, self.pod),
+                    &reference.resource,
+                    reference.divisor.as_ref(),
+                    self.node,
+                )?
+            } else {
+                continue;
+            };
+            out.add(&item.path, value.into_bytes().into(), item.mode, None)?;
+        }
+        Ok(())
+    }
+
+    /// As with a kubelet, a token is private where the pod names a user or group that can own it.
+    fn token(&self, out: &mut Output<'a, '_>, part: &'a ServiceAccountTokenProjection) -> Result<(), String> {
+        let key = (part.audience.clone().unwrap_or_default(), part.expiration_seconds.unwrap_or(3600));
+        let token = self.tokens.get(&key).ok_or_else(|| "no service account token was issued".to_owned())?;
+        let owner = only_user(self.pod);
+        let mode = owner.or(fs_group(self.pod)).map(|_| 0o600);
+        out.add(&part.path, token.as_bytes().into(), mode, owner)
+    }
+}
+
+/// The `runAsUser` of all containers, if they have the same one.
+fn only_user(pod: &Pod) -> Option<u32> {
+    let shared = pod.spec.as_ref()?.security_context.as_ref().and_then(|context| context.run_as_user);
+    let user = |container: &Container| container.security_context.as_ref().and_then(|own| own.run_as_user).or(shared);
+    let first = user(containers(pod).next()?)?;
+    u32::try_from(first).ok().filter(|_| containers(pod).all(|container| user(container) == Some(first)))
+}
+
+/// The pod's `fsGroup`.
+pub fn fs_group(pod: &Pod) -> Option<u32> {
+    u32::try_from(pod.spec.as_ref()?.security_context.as_ref()?.fs_group?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use std::sync::Arc;
+
+    #[test]
+    fn content() {
+        let mut desired = Desired::default();
+        let map = json!({"data": {"a": "1", "b": "2"}, "binaryData": {"c": "AA=="}});
+        desired.config_maps.insert(("n".into(), "cm".into()), Arc::new(serde_json::from_value(map).unwrap()));
+        let tokens = BTreeMap::from([(("api".to_owned(), 600), "token".to_owned())]);
+        let check = |volume: serde_json::Value, expect: Result<&[(&str, &str, u32)], &str>| {
+            let mut volume = volume;
+            volume["name"] = json!("v");
+            let pod: Pod = serde_json::from_value(
+                json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"containers": [], "volumes": [volume]}}),
+            )
+            .unwrap();
+            let situation = Situation::default();
+            let sources = Sources {
+                pod: &pod,
+                desired: &desired,
+                situation: &situation,
+                node: NodeCapacity::default(),
+                tokens: &tokens,
+            };
+            let got =
+                sources.render(&pod.spec.as_ref().unwrap().volumes.as_ref().unwrap()[0], &Budget::new("it", 1 << 20));
+            match expect {
+                Ok(files) => {
+                    let files: Files<'_> = files
+                        .iter()
+                        .map(|(path, text, mode)| {
+                            (*path, File { bytes: text.as_bytes().into(), mode: *mode, owner: None })
+                        })
+                        .collect();
+                    assert_eq!(got, Ok(files), "{volume}");
+                }
+                Err(part) => assert!(got.as_ref().is_err_and(|error| error.contains(part)), "{got:?}"),
+            }
+        };
+        check(json!({"configMap": {"name": "cm"}}), Ok(&[("a", "1", 0o644), ("b", "2", 0o644), ("c", "\0", 0o644)]));
+        check(
+            json!({"configMap": {"name": "cm", "defaultMode": 256, "items": [{"key": "a", "path": "x/y", "mode": 511}, {"key": "b", "path": "z"}]}}),
+            Ok(&[("x/y", "1", 0o777), ("z", "2", 0o400)]),
+        );
+        check(json!({"configMap": {"name": "no"}}), Err("configmap \"no\" not found"));
+        check(json!({"configMap": {"name": "no", "optional": true}}), Ok(&[]));
+        check(json!({"configMap": {"name": "cm", "items": [{"key": "no", "path": "x"}]}}), Err("non-existent key: no"));
+        check(json!({"secret": {"secretName": "no"}}), Err("secret \"no\" not found"));
+        check(
+            json!({"downwardAPI": {"items": [{"path": "name", "fieldRef": {"fieldPath": "metadata.name"}}]}}),
+            Ok(&[("name", "p", 0o644)]),
+        );
+        check(
+            json!({"projected": {"sources": [{"serviceAccountToken": {"audience": "api", "expirationSeconds": 600, "path": "t"}},
+                {"configMap": {"name": "cm", "items": [{"key": "a", "path": "a"}]}}]}}),
+            Ok(&[("a", "1", 0o644), ("t", "token", 0o644)]),
+        );
+    }
+
+    #[test]
+    fn a_token_has_an_owner_only_if_all_containers_share_one() {
+        let check = |pod: Option<i64>, own: [Option<i64>; 2], expect: Option<u32>| {
+            let [main, init] = own.map(|user| json!([{"securityContext": {"runAsUser": user}}]));
+            let spec = json!({"securityContext": {"runAsUser": pod}, "containers": main, "initContainers": init});
+            assert_eq!(only_user(&serde_json::from_value(json!({"spec": spec})).unwrap()), expect, "{spec}");
+        };
+        check(Some(5), [None, None], Some(5));
+        check(None, [Some(6), Some(6)], Some(6));
+        check(Some(5), [None, Some(0)], None);
+        check(None, [Some(6), None], None);
+    }
+}
