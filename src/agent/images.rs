@@ -3,9 +3,11 @@
 use super::link::Link;
 use super::wire;
 use crate::transfer;
+use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use serde_json::json;
-use skiff_pods::{EnsuredImage, ImageError, ImageSource, PullPolicy, RegistryImages};
+use skiff_pods::{EnsuredImage, ImageError, ImageLocks, ImageSource, PullPolicy, RegistryImages};
 use skiff_proto::fleet as pb;
 use skiff_runtime::image::{Meter, Progress};
 use skiff_runtime::{ImageRecord, ImageStore};
@@ -13,9 +15,13 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tonic::transport::Channel;
 
 /// How names begin that no other registry has.
 const OWN: &str = "skiff.local/";
+
+/// How long a container whose image is here waits to learn whether the cluster has a newer one under that name.
+const REFRESH_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// How many images a Node lists, and how often they are looked at (both the kubelet's).
 const LISTED_MAX: usize = 50;
@@ -39,14 +45,14 @@ pub struct ClusterImages {
     store: ImageStore,
     registry: Arc<RegistryImages>,
     link: Link,
-    /// One transfer at a time: pods of one Deployment ask for the same image together.
-    transfer: Arc<tokio::sync::Mutex<()>>,
+    /// Pods of one Deployment request the same image together.
+    transfers: ImageLocks,
 }
 
 impl ClusterImages {
     pub fn new(store: ImageStore, link: Link) -> Self {
         let registry = Arc::new(RegistryImages::new(store.clone()));
-        ClusterImages { store, registry, link, transfer: Arc::default() }
+        ClusterImages { store, registry, link, transfers: ImageLocks::default() }
     }
 }
 
@@ -58,38 +64,66 @@ impl ImageSource for ClusterImages {
         pull_configs: Vec<Vec<u8>>,
         progress: watch::Sender<Progress>,
     ) -> BoxFuture<'static, Result<EnsuredImage, ImageError>> {
-        let (store, registry, link, transfer) =
-            (self.store.clone(), self.registry.clone(), self.link.clone(), self.transfer.clone());
+        let (store, registry, link, transfers) =
+            (self.store.clone(), self.registry.clone(), self.link.clone(), self.transfers.clone());
         Box::pin(async move {
-            if policy != PullPolicy::Never {
-                let _one = transfer.lock().await;
-                let here = store.resolve(&image);
-                // What was imported into the cluster needs no registry, whatever the policy says.
-                if here.is_none() || policy == PullPolicy::Always {
-                    let here_is_none = here.is_none();
-                    match from_cluster(&store, &link, &image, here.map(|i| i.id.to_string()), &progress).await {
-                        Kept::Here => {
-                            return registry.ensure(image, PullPolicy::IfNotPresent, pull_configs, progress).await;
-                        }
-                        Kept::Fetched => {
-                            let found =
-                                registry.ensure(image, PullPolicy::IfNotPresent, pull_configs, progress).await?;
-                            return Ok(EnsuredImage { present: false, ..found });
-                        }
-                        Kept::No if here_is_none && image.starts_with(OWN) => {
-                            let why =
-                                "the cluster keeps no such image; `skiff image ls` lists those that it keeps".into();
-                            return Err(ImageError::Pull { image, why });
-                        }
-                        Kept::Failed(error @ ImageError::NoRoom { .. }) => return Err(error),
-                        Kept::Failed(error) if image.starts_with(OWN) => return Err(error),
-                        Kept::No | Kept::Failed(_) => {}
-                    }
-                }
+            let here = || store.resolve(&image).map(|found| found.id.to_string());
+            let wants_cluster = match (policy, here()) {
+                (PullPolicy::Never, _) => false,
+                (PullPolicy::IfNotPresent, Some(id)) => is_replaced(&link, &image, &id).await,
+                _ => true,
+            };
+            if !wants_cluster {
+                return registry.ensure(image, policy, pull_configs, progress).await;
             }
-            registry.ensure(image, policy, pull_configs, progress).await
+            let transfer = transfers.lock(&image).await;
+            let here = here();
+            let is_usable = here.is_some() && policy == PullPolicy::IfNotPresent;
+            let is_missing = here.is_none();
+            let kept = from_cluster(&store, &link, &image, here, &progress).await;
+            drop(transfer);
+            match kept {
+                // What was imported into the cluster needs no registry, whatever the policy says.
+                Kept::Here | Kept::Fetched => {
+                    let found = registry.ensure(image, PullPolicy::IfNotPresent, pull_configs, progress).await?;
+                    Ok(EnsuredImage { present: matches!(kept, Kept::Here), ..found })
+                }
+                Kept::No if is_missing && image.starts_with(OWN) => {
+                    let why = "the cluster keeps no such image; `skiff image ls` lists those that it keeps".into();
+                    Err(ImageError::Pull { image, why })
+                }
+                Kept::Failed(error @ ImageError::NoRoom { .. }) if !is_usable => Err(error),
+                Kept::Failed(error) if image.starts_with(OWN) && !is_usable => Err(error),
+                Kept::No | Kept::Failed(_) => registry.ensure(image, policy, pull_configs, progress).await,
+            }
         })
     }
+}
+
+/// Whether the name was imported or built again since this node got the image `id`. Without a server's response, the image here is used.
+async fn is_replaced(link: &Link, image: &str, id: &str) -> bool {
+    let lookups =
+        link.servers().into_iter().filter_map(|addr| link.channel(&addr).ok()).map(|channel| lookup(channel, image));
+    let mut lookups: FuturesUnordered<_> = lookups.collect();
+    let first = async {
+        while let Some(response) = lookups.next().await {
+            if let Ok(kept) = response {
+                return kept.is_some_and(|kept| kept.digest != id);
+            }
+        }
+        false
+    };
+    tokio::time::timeout(REFRESH_WAIT_MAX, first).await.unwrap_or(false)
+}
+
+/// What one server has under a name, for this architecture.
+async fn lookup(channel: Channel, image: &str) -> Result<Option<pb::ImageRecord>, tonic::Status> {
+    let request = pb::ImageRequest {
+        reference: image.to_owned(),
+        architecture: skiff_runtime::image::architecture().to_owned(),
+        ..Default::default()
+    };
+    Ok(wire::client(channel).images(request).await?.into_inner().images.into_iter().next())
 }
 
 /// Whether the cluster keeps an image.
@@ -116,13 +150,7 @@ async fn from_cluster(
     let mut outcome = Kept::No;
     for addr in link.servers() {
         let Ok(channel) = link.channel(&addr) else { continue };
-        let request = pb::ImageRequest {
-            reference: image.to_owned(),
-            architecture: skiff_runtime::image::architecture().to_owned(),
-            ..Default::default()
-        };
-        let Ok(answer) = wire::client(channel.clone()).images(request).await else { continue };
-        let Some(kept) = answer.into_inner().images.into_iter().next() else { continue };
+        let Ok(Some(kept)) = lookup(channel.clone(), image).await else { continue };
         if here.as_ref() == Some(&kept.digest) {
             return Kept::Here;
         }

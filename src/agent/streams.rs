@@ -52,7 +52,7 @@ pub async fn serve(link: Link, kubelet: Kubelet, mounts: Arc<Mounts>) {
             }
         };
         if call.over {
-            // What is dropped with the answer ends the program.
+            // Dropping the stream closes the program's stdin, or kills it if it has a terminal.
             if let Some(token) = served.remove(&call.id) {
                 token.cancel();
             }
@@ -222,6 +222,8 @@ async fn run(
                         let _ = resize.send(size).await;
                     }
                 }
+                // The client has left, and all of its input came before this frame.
+                CLOSE if input.data.first().is_some_and(|channel| u32::from(*channel) == STDOUT) => return None,
                 CLOSE if input.data.first().is_none_or(|channel| u32::from(*channel) == STDIN) => stdin = None,
                 _ => {}
             }

@@ -3,10 +3,14 @@
 use futures_util::future::BoxFuture;
 use skiff_api::status::Status;
 use skiff_apiserver::NodeConnector;
-use skiff_apiserver::node::{Frame, NodeRequest, NodeStream, Target};
+use skiff_apiserver::node::{Frame, NodeRequest, NodeStream, Target, channel};
 use skiff_fleet::{CallStream, Calls};
 use skiff_proto::fleet as pb;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a program may take to read the input of a client that has left.
+const DRAIN_MAX: Duration = Duration::from_secs(300);
 
 /// Opens streams to agents that listen to this server.
 pub struct Connector {
@@ -23,10 +27,14 @@ impl NodeConnector for Connector {
     fn open(&self, node: &str, request: NodeRequest) -> BoxFuture<'static, Result<NodeStream, Status>> {
         let (calls, node) = (self.calls.clone(), node.to_owned());
         Box::pin(async move {
+            let drains = matches!(
+                request,
+                NodeRequest::Exec { stdin: true, tty: false, .. } | NodeRequest::Attach { stdin: true, tty: false, .. }
+            );
             let stream = calls.open(&node, call(request)).await;
             let stream = stream.map_err(|e| Status::service_unavailable(format!("{e}; see that its agent runs")))?;
             let (ours, theirs) = NodeStream::pair();
-            tokio::spawn(join(stream, theirs));
+            tokio::spawn(join(stream, theirs, drains));
             Ok(ours)
         })
     }
@@ -34,13 +42,15 @@ impl NodeConnector for Connector {
 
 /// Copies frames both ways, each way on its own: a full queue in one must not stop the other. Ends when the node's half
 /// has ended and everything was handed on, or when the client is gone, which the node is told.
-async fn join(stream: CallStream, client: NodeStream) {
+///
+/// With `drains`, a client's input is delivered to its end first, followed by frames that close stdin and stdout. Older agents ignore the second.
+async fn join(stream: CallStream, client: NodeStream, drains: bool) {
     let CallStream { send: to_node, receive: mut from_node, over } = stream;
     let NodeStream { send: to_client, receive: mut from_client } = client;
     let down = async {
         while let Some(frame) = from_node.recv().await {
             let frame = Frame { channel: frame.channel as u8, data: frame.data };
-            if to_client.send(frame).await.is_err() {
+            if to_client.send(frame).await.is_err() && !drains {
                 return false;
             }
         }
@@ -53,13 +63,25 @@ async fn join(stream: CallStream, client: NodeStream) {
                 break;
             }
         }
+        for closed in [channel::STDIN, channel::STDOUT].into_iter().filter(|_| drains) {
+            to_client.closed().await;
+            let _ = to_node
+                .send(pb::Frame { id: String::new(), channel: channel::CLOSE.into(), data: vec![closed].into() })
+                .await;
+        }
         // It sends no more, but may still listen.
         std::future::pending::<()>().await;
+    };
+    let gone = async {
+        to_client.closed().await;
+        if drains {
+            tokio::time::sleep(DRAIN_MAX).await;
+        }
     };
     let ended = tokio::select! {
         ended = down => ended,
         () = up => false,
-        () = to_client.closed() => false,
+        () = gone => false,
     };
     if !ended {
         over.tell().await;

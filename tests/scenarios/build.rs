@@ -103,3 +103,27 @@ fn serve(local: &Local, context: &str) -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+/// The node has the first image under the tag, and the pull policy is `IfNotPresent`.
+pub fn imported_again(local: &Local) -> anyhow::Result<()> {
+    let (image, file) = ("scenarios.local/again:1", local.dir.join("again.tar"));
+    let mut node = String::new();
+    for version in ["first", "second"] {
+        busybox::archive(local, image, &file, |more| more.file("/version", version, 0o644))?;
+        local.run(&["image", "import", &file.to_string_lossy()])?;
+        let name = format!("again-{version}");
+        let yaml = format!(
+            "apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}}}\nspec:\n  nodeName: '{node}'\n  restartPolicy: Never\n  \
+             containers: [{{name: c, image: '{image}', command: [cat, /version]}}]\n"
+        );
+        local.run(&["apply", "-f", &local.file("again.yaml", yaml)?])?;
+        let field = |path: &str| local.run(&["get", "pod", &name, "-o", &format!("jsonpath={{{path}}}")]);
+        wait_until("the pod has run", || Ok(field(".status.phase")? == "Succeeded"))?;
+        node = field(".spec.nodeName")?;
+        let log = local.run(&["logs", &name])?;
+        ensure!(log == version, "{name} logged {log:?}");
+        local.run(&["delete", "pod", &name])?;
+    }
+    local.run(&["image", "rm", image])?;
+    Ok(fs::remove_file(file)?)
+}

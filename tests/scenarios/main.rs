@@ -123,6 +123,7 @@ fn main() {
         work("an_image_is_built_pushed_and_served", build::built_pushed_and_served),
         real("images_are_pushed_run_and_pulled", registry::pushed_run_and_pulled)
             .with_ignored_flag(!(long && busybox && registry::is_here())),
+        real("new_pods_get_a_tag_that_was_imported_again", build::imported_again),
         alone("images_come_from_a_private_registry", pulls::from_a_private_registry).with_ignored_flag(!busybox),
         real("containers_run_without_a_server", container::with_dockers_words),
         with("bad_files_are_told_by_file_and_field", bad_input::files),
@@ -134,7 +135,7 @@ fn main() {
         with("an_operator_of_kube_rs", operator::kube_rs),
         with("a_pod_that_a_finalizer_holds_keeps_nobody_busy", nodes::held_by_a_finalizer),
         real("streams: exec_by_every_client", streams::exec),
-        real("streams: clients_that_go_end_what_they_began", streams::clients_that_go),
+        real("streams: programs_finish_after_their_clients_leave", streams::clients_that_go),
         real("streams: files_and_pipes_arrive_whole", streams::copies),
         real("streams: a_fast_log_is_followed_whole", streams::logs),
         small("streams: a_log_is_followed_through_its_rotations", streams::rotated_logs),

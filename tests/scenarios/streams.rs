@@ -1,5 +1,5 @@
 //! Every stream, by every client that is here: does a byte arrive before the end, does much arrive whole both ways, does a slow
-//! reader lose nothing, does a client that goes end what it began, do exit code, end of input, window and ^C arrive.
+//! reader lose nothing, does a program finish after its client has left, do exit code, end of input, window and ^C arrive.
 
 use crate::busybox;
 use crate::kubectl::{self, Running};
@@ -256,29 +256,31 @@ pub fn exec(local: &Local) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Clients that are killed: while the program is silent, while it writes what nobody reads, while it reads nothing of what is sent.
+/// Clients that are killed. A program gets their input and its end, and finishes; one that writes without end gets SIGPIPE.
 pub fn clients_that_go(local: &Local) -> anyhow::Result<()> {
     target(local)?;
     let mut running = Vec::new();
-    for client in clients() {
-        for script in ["sleep 4241 & echo on; sleep 4242", "echo on; yes 4243", "echo on; sleep 4244"] {
+    for (number, client) in clients().iter().enumerate() {
+        let copy = format!(
+            "echo on; head -c 5 >/tmp/left-{number}; echo on; cat; echo unheard; sleep 1; echo 4241 >>/tmp/left-{number}"
+        );
+        for script in [copy.as_str(), "echo on; yes 4243"] {
             let mut one = client.exec(local, true, script)?;
-            let mut byte = [0];
-            one.0.stdout.as_mut().context("an output")?.read_exact(&mut byte)?;
-            if script.ends_with("4244") {
-                // Until nothing goes any more; the input is not read.
-                let mut input = one.0.stdin.take().context("an input")?;
-                std::thread::spawn(move || while input.write_all(&[b'x'; 65536]).is_ok() {});
-            }
+            let output = one.0.stdout.as_mut().context("an output")?;
+            output.read_exact(&mut [0; 3])?;
+            one.0.stdin.as_mut().context("an input")?.write_all(b"sent\n")?;
+            output.read_exact(&mut [0; 3])?;
             running.push(one);
         }
     }
-    std::thread::sleep(Duration::from_millis(500));
     ensure!(processes(local, "424")? >= running.len(), "the programs do not run");
     drop(running);
-    wait_until("nothing of the clients' programs is left", || Ok(processes(local, "424")? == 0)).with_context(|| {
+    wait_until("the clients' programs have ended", || Ok(processes(local, "424")? == 0)).with_context(|| {
         local.run(&["exec", "streams", "--", "ps", "-o", "pid,args"]).unwrap_or_else(|error| format!("{error:#}"))
-    })
+    })?;
+    let copies = local.run(&["exec", "streams", "--", "sh", "-c", "cat /tmp/left-*"])?;
+    ensure!(copies == "sent\n4241\n".repeat(clients().len()), "{copies:?}");
+    Ok(())
 }
 
 /// Files and pipes, as everybody uses them.

@@ -76,6 +76,8 @@ impl Metrics {
 
     pub fn end(&self, verb: &str, resource: &str, code: u16, took: Duration) {
         self.inflight.fetch_sub(1, Ordering::Relaxed);
+        // Clients can make up HTTP methods.
+        let verb = if VERBS.contains(&verb) { verb } else { "other" };
         let key = Key { verb: verb.to_ascii_uppercase(), resource: resource.into(), code };
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
         let series = requests.entry(key).or_default();
@@ -132,6 +134,16 @@ impl Metrics {
 mod tests {
     use super::*;
     use crate::http::request::Query;
+
+    #[test]
+    fn made_up_methods_share_one_series() {
+        let metrics = Metrics::default();
+        for verb in ["get", "made-up", "another"] {
+            metrics.end(verb, "", 401, Duration::ZERO);
+        }
+        let verbs: Vec<_> = metrics.requests.lock().unwrap().keys().map(|key| key.verb.clone()).collect();
+        assert_eq!(verbs, ["GET", "OTHER"]);
+    }
 
     #[test]
     fn only_what_there_is_is_counted_by_name() {

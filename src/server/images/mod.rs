@@ -162,7 +162,10 @@ fn meant<'r>(records: &'r [pb::ImageRecord], name: &ImageName) -> Option<&'r pb:
 /// What a name stands for now: by tag, or by the digest of a manifest or of an index that has it.
 async fn find(shared: &Shared, reference: &str) -> Result<Option<Digest>, NodeApiError> {
     let name = home::name(shared, reference).map_err(refused)?;
-    let records = catalogue::of(&shared.store, &name.family()).await?;
+    let mut records = catalogue::of(&shared.store, &name.family()).await?;
+    if let Some(old) = name.without_library().filter(|_| meant(&records, &name).is_none()) {
+        records.extend(catalogue::of(&shared.store, &old.family()).await?);
+    }
     let manifest = |record: &pb::ImageRecord| Digest::parse(&record.manifest).ok();
     if let Some(found) = meant(&records, &name) {
         return Ok(manifest(found));
@@ -228,7 +231,10 @@ pub async fn send(
 /// Takes a name out of the catalogue; every server then drops what no name leads to. Nodes keep what they have already.
 pub async fn remove(shared: &Arc<Shared>, reference: &str) -> Result<pb::ImageRecord, NodeApiError> {
     let name = home::name(shared, reference).map_err(refused)?;
-    let removed = catalogue::remove(&shared.store, &name.to_string()).await?;
+    let mut removed = catalogue::remove(&shared.store, &name.to_string()).await?;
+    if let Some(old) = name.without_library() {
+        removed = removed.or(catalogue::remove(&shared.store, &old.to_string()).await?);
+    }
     removed.ok_or_else(|| refused(not_kept(reference)))
 }
 

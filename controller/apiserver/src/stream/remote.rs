@@ -18,7 +18,6 @@ use skiff_api::status::Status;
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// Protocols over WebSocket, best first; the last is what a client speaks that names none.
@@ -99,10 +98,16 @@ async fn websocket(mut socket: WebSocket, node: NodeStream, wanted: Wanted, dial
     // Both directions run by themselves: a command that waits until its output is read must not keep us from reading it.
     let (mut sink, mut source) = socket.split();
     let NodeStream { send, mut receive } = node;
-    // Whichever ends first ends the other; dropping the node's stream ends what runs there.
+    let output = async {
+        if !to_client(&mut receive, &mut sink, wanted, dialect).await {
+            // The client has left, but input that it sent before may still be unread.
+            receive.close();
+            std::future::pending::<()>().await;
+        }
+    };
     let whole = tokio::select! {
         () = to_node(&mut source, &send, wanted, dialect) => false,
-        whole = to_client(&mut receive, &mut sink, wanted, dialect) => whole,
+        () = output => true,
     };
     drop(send);
     if whole {
@@ -200,12 +205,12 @@ async fn streams(session: &mut Session, wanted: Wanted) -> Option<HashMap<u8, St
 async fn spdy(mut session: Session, mut node: NodeStream, wanted: Wanted) {
     let Ok(Some(streams)) = tokio::time::timeout(STREAMS_WAIT_MAX, streams(&mut session, wanted)).await else { return };
     let mut outputs: HashMap<u8, session::Sender> = HashMap::new();
-    let mut inputs = JoinSet::new();
     for (channel, stream) in streams {
         let Stream { receive, send, .. } = stream;
         outputs.insert(channel, send);
         if matches!(channel, channel::STDIN | channel::RESIZE) {
-            inputs.spawn(feed(channel, receive, node.send.clone()));
+            // Detached, so that input which was received is still passed on after the client has left.
+            tokio::spawn(feed(channel, receive, node.send.clone()));
         }
     }
     let mut pings = tokio::time::interval_at(Instant::now() + PING_EVERY, PING_EVERY);
@@ -235,7 +240,7 @@ async fn spdy(mut session: Session, mut node: NodeStream, wanted: Wanted) {
     for (_, output) in outputs {
         output.finish().await;
     }
-    drop((inputs, node));
+    drop(node);
     session.close().await;
 }
 
