@@ -8,9 +8,13 @@ use skiff_fleet::{CallStream, Calls};
 use skiff_proto::fleet as pb;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 
 /// How long a program may take to read the input of a client that has left.
 const DRAIN_MAX: Duration = Duration::from_secs(300);
+/// Only [`DRAINS`] streams at a time may take longer than this: they hold memory, and no connection limit bounds them.
+const DRAIN_MIN: Duration = Duration::from_secs(5);
+static DRAINS: Semaphore = Semaphore::const_new(64);
 
 /// Opens streams to agents that listen to this server.
 pub struct Connector {
@@ -75,7 +79,10 @@ async fn join(stream: CallStream, client: NodeStream, drains: bool) {
     let gone = async {
         to_client.closed().await;
         if drains {
-            tokio::time::sleep(DRAIN_MAX).await;
+            tokio::time::sleep(DRAIN_MIN).await;
+            if let Ok(_slot) = DRAINS.try_acquire() {
+                tokio::time::sleep(DRAIN_MAX - DRAIN_MIN).await;
+            }
         }
     };
     let ended = tokio::select! {

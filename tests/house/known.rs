@@ -33,6 +33,7 @@ pub const ELSEWHERE: &[(&str, &[&str])] = &[
     ("controller/apiserver/src/sub/token.rs", &["warnafter", "node", "node.uid"]),
     ("src/client.rs", &["current-context", "cluster", "as-groups", "as-user-extra"]),
     ("src/server/join.rs", &["expiration"]),
+    ("runtime/src/image/credential_helper.rs", &["credHelpers", "credsStore"]),
     ("runtime/src/image/distribution.rs", &["errors"]),
     ("src/commands/bench/containers.rs", &[]),
     ("src/agent/streams.rs", &["Width", "Height"]),

@@ -1,6 +1,6 @@
 //! The protocols that clients in Python, JavaScript and browsers speak over a WebSocket, message by message.
 
-use crate::local::{Local, block_on};
+use crate::local::{Local, block_on, wait_until};
 use crate::streams;
 use anyhow::{Context as _, ensure};
 use futures_util::{SinkExt as _, StreamExt as _};
@@ -62,7 +62,29 @@ pub fn all(local: &Local) -> anyhow::Result<()> {
         let mut watch = api.websocket("/api/v1/namespaces/default/pods?watch=1", "").await.context("a watch")?;
         let event = watch.next().await.context("an event")??.into_text()?;
         ensure!(event.starts_with("{\"type\":\"ADDED\"") && event.ends_with("}\n"), "{event}");
-        Ok(())
+        anyhow::Ok(())
+    })?;
+    input_survives_a_closed_connection(local)
+}
+
+/// Version 4 cannot close stdin, so clients such as Ansible's `k8s_cp` write and then close the connection.
+fn input_survives_a_closed_connection(local: &Local) -> anyhow::Result<()> {
+    const PIECES: usize = 40;
+    let api = local.cluster()?.api;
+    let script = "sleep+1;wc+-c+%3E/tmp/copied";
+    block_on(async {
+        let path = format!("{POD}/exec?command=sh&command=-c&command={script}&stdin=true&stdout=true");
+        let mut socket = api.websocket(&path, "v4.channel.k8s.io").await?;
+        socket.next().await.context("the first message")??;
+        for _ in 0..PIECES {
+            // Channel 0 and 25,000 bytes.
+            socket.send(binary(&[0; 25_001])).await?;
+        }
+        anyhow::Ok(socket.close(None).await?)
+    })?;
+    wait_until("the program has read all of its input", || {
+        let count = local.run(&["exec", "streams", "--", "sh", "-c", "cat /tmp/copied; true"])?;
+        Ok(count.trim() == (PIECES * 25_000).to_string())
     })
 }
 

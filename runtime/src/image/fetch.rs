@@ -54,8 +54,8 @@ impl Fetch<'_> {
         let (text, manifest) = self.chosen(repository).await?;
         let config = configuration(&manifest).map_err(Fault::Unfit)?;
         let id = Digest::parse(&config.digest)?;
-        let mut private = self.store.private_content(self.name, repository.credentials());
-        if !self.store.has_blob(&id) || private.contains(&id) {
+        let mut private = self.store.private_content(&self.name.family(), repository.credentials());
+        if !self.store.has_blob(&id) || private.contains(id.as_str()) {
             download(self.store, repository, (&id, config.size), &|_| {}).await?;
         }
         let (digest, _) = self.store.put_blob(&text[..], None)?;
@@ -64,7 +64,7 @@ impl Fetch<'_> {
         let mut layers = Layers::new();
         for (number, layer) in manifest.layers.iter().enumerate() {
             let record = records.get(number);
-            if let Some(record) = record.filter(|record| private.remove(&record.diff_id)) {
+            if let Some(record) = record.filter(|record| private.remove(&record.dir_name())) {
                 self.verify(repository, record, layer.size).await?;
             } else if record.is_none_or(|record| !self.store.does_without(record)) {
                 layers.insert(Digest::parse(&layer.digest)?, (layer.size, record.cloned()));

@@ -14,7 +14,7 @@ use super::outline::Outline;
 use super::room::explained;
 use super::store::ImageStore;
 use super::unpack::{decompress, unpack};
-use crate::error::{Context, Result, on};
+use crate::error::{Context, Error, Result, on};
 
 /// A layer beside its place. It goes with the value, unless it is settled.
 pub struct Unpacked {
@@ -56,15 +56,19 @@ impl ImageStore {
     /// Unpacks these layers, which every node may have, out of an OCI archive while it comes: their blobs never touch the disk.
     pub fn take_layers(&self, archive: impl Read, layers: &[LayerRecord]) -> Result<()> {
         let (what, mut ready) = (|| "read the image archive".to_owned(), Vec::new());
+        let mut missing = Vec::from_iter(layers);
         for entry in tar::Archive::new(Guard::new(archive)).entries().context(what)? {
             let entry = entry.context(what)?;
-            if let Some(layer) = layers.iter().find(|layer| entry.path_bytes().ends_with(layer.blob.hex().as_bytes())) {
+            if let Some(at) = missing.iter().position(|layer| entry.path_bytes().ends_with(layer.blob.hex().as_bytes()))
+            {
+                let layer = missing.swap_remove(at);
                 ready.push(
                     self.unpack_blob(entry, layer, Audience::Nodes).map_err(|error| explained(error, self.dir()))?,
                 );
             }
         }
-        self.settle(&ready)
+        self.settle(&ready)?;
+        missing.first().map_or(Ok(()), |layer| Err(Error::NotFound { kind: "layer", name: layer.diff_id.to_string() }))
     }
 
     /// None for a layer that is in its place.

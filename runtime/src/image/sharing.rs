@@ -54,8 +54,10 @@ impl ImageStore {
         let image = self.read_image(manifest)?;
         let described = self.document::<Manifest>(&image.manifest)?.layers;
         let mut wanted: Vec<(LayerRecord, u64)> = Vec::new();
+        let private = self.private_content("", &[]);
         for (layer, described) in image.layers.into_iter().zip(described) {
-            let is_here = self.does_without(&layer) || self.has_blob(&layer.blob);
+            let is_here =
+                !private.contains(&layer.dir_name()) && (self.does_without(&layer) || self.has_blob(&layer.blob));
             if !is_here && wanted.iter().all(|(other, _)| other.diff_id != layer.diff_id) {
                 wanted.push((layer, described.size));
             }

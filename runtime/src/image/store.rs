@@ -258,16 +258,16 @@ impl ImageStore {
         find(&name).or_else(|| find(&name.without_library()?)).cloned()
     }
 
-    /// The configurations and layers (by diff id) that only private images of other repositories have.
+    /// The configurations (by digest) and layers (by directory name) that only private images of other repositories than `family` have.
     ///
-    /// A manifest can name any digest, so a pull has to download these to prove that its registry has them.
-    pub(super) fn private_content(&self, name: &ImageName, credentials: &[Credentials]) -> BTreeSet<Digest> {
-        let (state, family) = (self.newest(), name.family());
-        let is_open = |image: &&ImageRecord| image.pulled.contains_key(&family) || image.is_open(credentials);
+    /// A manifest can name any digest, so these have to be downloaded again to prove that its source has them.
+    pub(super) fn private_content(&self, family: &str, credentials: &[Credentials]) -> BTreeSet<String> {
+        let state = self.newest();
+        let is_open = |image: &&ImageRecord| image.pulled.contains_key(family) || image.is_open(credentials);
         let (open, private): (Vec<_>, Vec<_>) = state.file.index.images.iter().partition(is_open);
-        let content = |images: Vec<&ImageRecord>| -> BTreeSet<Digest> {
-            let layers = images.iter().flat_map(|image| &image.layers).map(|layer| &layer.diff_id);
-            layers.chain(images.iter().map(|image| &image.id)).cloned().collect()
+        let content = |images: Vec<&ImageRecord>| -> BTreeSet<String> {
+            let layers = images.iter().flat_map(|image| &image.layers).map(LayerRecord::dir_name);
+            layers.chain(images.iter().map(|image| image.id.to_string())).collect()
         };
         &content(private) - &content(open)
     }

@@ -61,13 +61,7 @@ pub fn status(pod: &Pod, observed: &Observed, situation: &Situation, before: &Po
                     && observed.end.is_none()
                     && pod.metadata.deletion_timestamp.is_none()
             };
-            let status = container_status(&id, container, seen, &again, has_init, init);
-            let Some(given) = observed.given.get(&container.name).filter(|_| status.container_id.is_some()) else {
-                return status;
-            };
-            // A container that is not running will have what it was given.
-            let resources = status.resources.or_else(|| Some(given.clone()));
-            ContainerStatus { allocated_resources: given.requests.clone(), resources, ..status }
+            with_given(container_status(&id, container, seen, &again, has_init, init), observed)
         };
         containers.iter().map(each).collect()
     };
@@ -106,6 +100,13 @@ pub fn status(pod: &Pod, observed: &Observed, situation: &Situation, before: &Po
     status.init_container_statuses = Some(init_containers).filter(|list| !list.is_empty());
     status.ephemeral_container_statuses = ephemeral_statuses(&id, spec, observed);
     status
+}
+
+/// Adds what the node has granted to a container that was created. One that is not running will start with that.
+fn with_given(status: ContainerStatus, observed: &Observed) -> ContainerStatus {
+    let Some(given) = observed.given.get(&status.name).filter(|_| status.container_id.is_some()) else { return status };
+    let resources = status.resources.or_else(|| Some(given.clone()));
+    ContainerStatus { allocated_resources: given.requests.clone(), resources, ..status }
 }
 
 /// The requests that the node has set aside for the whole pod, and the resources that are in force.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use skiff_runtime::{ExecIo, Terminal};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Chunks on their way; with their size the most that a slow client holds in each direction.
@@ -17,6 +17,9 @@ const QUEUE_MAX: usize = 8;
 const CHUNK_BYTES: usize = 32 * 1024;
 /// How long a program may take to read the input of a client that has left.
 const DELIVERY_MAX: Duration = Duration::from_secs(300);
+/// Only this many deliveries at a time may take longer than [`DELIVERY_MIN`]: no connection limit bounds them.
+const DELIVERIES_MAX: usize = 64;
+const DELIVERY_MIN: Duration = Duration::from_secs(5);
 /// Output that is discarded after the client has left. Then the pipe is closed, and an endless writer gets SIGPIPE.
 const DISCARDED_BYTES_MAX: usize = 16 << 20;
 /// How long an attached client still gets output after its input has ended.
@@ -80,7 +83,7 @@ pub fn connect(
     let input = io.stdin.filter(|_| stdin).map(|writer| {
         let ((sender, receiver), gone) = (mpsc::channel(QUEUE_MAX), gone.clone());
         tokio::spawn(async move {
-            let given_up = gone.cancelled().then(|()| tokio::time::sleep(DELIVERY_MAX));
+            let given_up = gone.cancelled().then(|()| delivery_deadline());
             tokio::select! { () = feed(writer, receiver) => {}, () = given_up => {} }
             if peer == Peer::Attach {
                 tokio::time::sleep(DETACH_AFTER).await;
@@ -94,6 +97,15 @@ pub fn connect(
         tokio::spawn(gone.clone().run_until_cancelled_owned(follow_window(terminal, sizes)));
     }
     ExecStream { stdin: input, output, resize, exit, interest: gone.drop_guard() }
+}
+
+/// Waits for as long as the input of a client that has left may be held in memory.
+async fn delivery_deadline() {
+    static DELIVERIES: Semaphore = Semaphore::const_new(DELIVERIES_MAX);
+    tokio::time::sleep(DELIVERY_MIN).await;
+    if let Ok(_slot) = DELIVERIES.try_acquire() {
+        tokio::time::sleep(DELIVERY_MAX - DELIVERY_MIN).await;
+    }
 }
 
 async fn pump(mut reader: Reader, sender: mpsc::Sender<Output>, wrap: fn(Bytes) -> Output) {

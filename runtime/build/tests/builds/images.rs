@@ -27,6 +27,7 @@ fn built_and_run() -> Result<(), Failed> {
         let built = fixture.build(&file).await?;
         let record = built.result?;
         equal(record.names.as_slice(), &["docker.io/library/test:1".to_owned()])?;
+        holds("its own layers are compressed", record.layers.last().is_some_and(|layer| layer.blob != layer.diff_id))?;
         equal(built.steps.last().map(String::as_str), Some("[base 6/6] WORKDIR /app/own"))?;
         equal(fixture.run("test:1").await?.as_str(), "hello world from /app/own as 33\n")
     })

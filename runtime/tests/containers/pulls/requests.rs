@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use libtest_mimic::Failed;
-use skiff_runtime::image::{Credentials, ImageName, architecture};
+use skiff_runtime::image::{Credentials, ImageName, Meter, architecture};
 
 use super::server::{Image, Server, answer, challenge, layer};
 use super::{Machine, block_on, fails};
@@ -44,6 +44,15 @@ pub fn a_digest_gives_no_access_to_a_private_image() -> Result<(), Failed> {
         false => image.answer(request),
     });
     fails(machine.pull(&without_blobs.name(), None), "404")?;
+    // The same through the cluster's servers: an image that lists the private layer beside another blob.
+    let (server, forged) = (Machine::new()?, Image::small().with_blob(layer("other", 1)).serve());
+    let manifest = block_on(server.store.pull_packed(&ImageName::parse(&forged.name())?, None, &|_| {}))?;
+    let mut archive = Vec::new();
+    server.store.send_out(&manifest, &[forged.name()], &Default::default(), &mut archive)?;
+    machine.store.take_in(&archive[..])?;
+    let missing = block_on(machine.store.ask_peers(&manifest, &Meter::new(&|_| {})))?;
+    fails(machine.store.take_layers(&archive[..], &missing), "digest")?;
+    fails(machine.store.take_layers(&[0; 1024][..], &missing), "no layer")?;
     fails(machine.pull(&Image::small().with_blob(layer("other", 1)).serve().name(), None), "digest")?;
     holds(
         "a registry that has it all may serve it",
