@@ -9,6 +9,10 @@ use crate::zone::{Found, TTL_S, Zone};
 /// The largest UDP answer: what passes every path without fragments (DNS flag day 2020).
 pub const UDP_BYTES_MAX: u16 = 1232;
 const UDP_BYTES_PLAIN: u16 = 512;
+/// The TC flag in the third byte of a message.
+const TRUNCATED: u8 = 0x02;
+/// A compressed name, type, class, TTL and length.
+const RECORD_BYTES_MIN: usize = 12;
 
 /// What to do with a question.
 #[derive(Debug)]
@@ -34,6 +38,11 @@ pub fn answer(zone: &Zone, question: &[u8], turn: usize) -> Reply {
     }
     let mut reply = reply_to(&asked);
     let code = match (asked.metadata.op_code, asked.queries.as_slice()) {
+        // RFC 6891, 6.1.3.
+        _ if asked.edns.as_ref().is_some_and(|edns| edns.version() > 0) => ResponseCode::BADVERS,
+        (OpCode::Query, [query]) if matches!(query.query_type(), RecordType::AXFR | RecordType::IXFR) => {
+            ResponseCode::Refused
+        }
         (OpCode::Query, [query]) if query.query_class == DNSClass::IN => return in_zone(zone, query, reply, turn),
         (OpCode::Query, [_]) => ResponseCode::Refused,
         (OpCode::Query, _) => ResponseCode::FormErr,
@@ -51,13 +60,34 @@ pub fn failure(question: &[u8], code: ResponseCode) -> Option<Message> {
     Some(reply)
 }
 
-/// The bytes of an answer; over UDP cut to what the asker can take, and marked so, upon which it asks again over TCP.
+/// The bytes of a response, cut to the client's UDP size or to the largest TCP message.
+///
+/// Additional records go first, without the TC flag (RFC 2181, 9). After that the response keeps as many answers as fit, for resolvers that never retry over TCP.
 pub fn encode(message: &Message, udp_bytes: Option<u16>) -> Option<Vec<u8>> {
-    let bytes = message.to_vec().ok()?;
-    match udp_bytes {
-        Some(most) if bytes.len() > usize::from(most) => message.truncate().to_vec().ok(),
-        _ => Some(bytes),
+    let most = usize::from(udp_bytes.unwrap_or(u16::MAX));
+    // The encoder itself truncates at the largest message, and sets the flag.
+    let is_whole = |bytes: &[u8], message: &Message| message.metadata.truncation || bytes[2] & TRUNCATED == 0;
+    let fitting =
+        |message: &Message| message.to_vec().ok().filter(|bytes| bytes.len() <= most && is_whole(bytes, message));
+    if let Some(bytes) = fitting(message) {
+        return Some(bytes);
     }
+    let mut cut = message.clone();
+    cut.additionals.clear();
+    if let Some(bytes) = fitting(&cut) {
+        return Some(bytes);
+    }
+    cut.authorities.clear();
+    cut.metadata.truncation = true;
+    let mut with = |count: usize| {
+        cut.answers = message.answers[..count].to_vec();
+        cut.to_vec().ok()
+    };
+    let counts: Vec<_> = (1..=message.answers.len().min(most / RECORD_BYTES_MIN)).collect();
+    let is_complete = |bytes: &[u8], count: usize| usize::from(u16::from_be_bytes([bytes[6], bytes[7]])) == count;
+    let count = counts
+        .partition_point(|count| with(*count).is_some_and(|bytes| bytes.len() <= most && is_complete(&bytes, *count)));
+    with(count)
 }
 
 /// The same for a question that came over UDP, which is read again only where the answer is long.
@@ -78,9 +108,10 @@ pub(crate) fn reply_to(asked: &Message) -> Message {
     reply.metadata.checking_disabled = asked.metadata.checking_disabled;
     reply.metadata.recursion_available = true;
     reply.add_queries(asked.queries.iter().cloned());
-    if asked.edns.is_some() {
+    if let Some(offered) = &asked.edns {
         let mut edns = Edns::new();
-        edns.set_max_payload(UDP_BYTES_MAX);
+        // RFC 3225, 3.
+        edns.set_max_payload(UDP_BYTES_MAX).set_dnssec_ok(offered.flags().dnssec_ok);
         reply.set_edns(edns);
     }
     reply
@@ -111,6 +142,11 @@ fn in_zone(zone: &Zone, query: &Query, mut reply: Message, turn: usize) -> Reply
                 target = next;
             }
             match records {
+                Some(records) if records.is_empty() => {
+                    // The code describes the last name of the chain (RFC 6604, 3).
+                    let exists = zone.find(&target, kind) != Found::NoName;
+                    say_no(zone, &mut reply, if exists { ResponseCode::NoError } else { ResponseCode::NXDomain });
+                }
                 Some(records) => add(zone, &mut reply, &target, records, turn),
                 None => return Reply::Chase { so_far: Box::new(reply), target, kind },
             }
@@ -128,17 +164,12 @@ fn add(zone: &Zone, reply: &mut Message, name: &Name, mut records: Vec<RData>, t
         let middle = turn % records.len();
         records.rotate_left(middle);
     }
-    for record in &records {
-        // Who is sent to another name needs its address next (RFC 2782).
-        let RData::SRV(srv) = record else { continue };
-        for kind in [RecordType::A, RecordType::AAAA] {
-            let Found::Records(addresses) = zone.find(&srv.target, kind) else { continue };
-            for address in addresses {
-                let extra = Record::from_rdata(srv.target.clone(), TTL_S, address);
-                if !reply.additionals.contains(&extra) {
-                    reply.add_additional(extra);
-                }
-            }
+    // The client needs the targets' addresses next (RFC 2782).
+    let targets = || records.iter().filter_map(|one| if let RData::SRV(srv) = one { Some(&srv.target) } else { None });
+    let mut addresses = targets().next().map(|first| zone.targets(first)).unwrap_or_default();
+    for target in targets() {
+        for ip in addresses.remove(&target.to_ascii()).unwrap_or_default() {
+            reply.add_additional(Record::from_rdata(target.clone(), TTL_S, ip.into()));
         }
     }
     for record in records {
@@ -218,7 +249,8 @@ mod tests {
         assert_eq!(one.answers.len(), 200);
         assert!(encode(&one, None).unwrap().len() > 1232);
         let cut = Message::from_vec(&encode(&one, Some(512)).unwrap()).unwrap();
-        assert!(cut.metadata.truncation && cut.answers.is_empty() && cut.metadata.id == one.metadata.id);
+        assert!(cut.metadata.truncation && cut.metadata.id == one.metadata.id);
+        assert_eq!(cut.answers, one.answers[..29]);
     }
 
     /// Whatever comes in a packet, the agent goes on: it is one process for all pods of its node.
@@ -269,5 +301,51 @@ mod tests {
         }
         let Reply::Answer(message) = answer(&zone, &[0, 7, 1, 0, 0, 1], 0) else { panic!("cut short") };
         assert_eq!((message.metadata.id, message.metadata.response_code), (7, ResponseCode::FormErr));
+    }
+
+    #[test]
+    fn additional_records_are_dropped_without_truncation() {
+        let whole = said("_http._tcp.web.d.svc.cluster.local.", RecordType::SRV, 0);
+        let most = encode(&whole, None).unwrap().len() as u16 - 1;
+        let cut = Message::from_vec(&encode(&whole, Some(most)).unwrap()).unwrap();
+        assert_eq!((cut.metadata.truncation, cut.answers.len(), cut.additionals.len()), (false, 1, 0));
+    }
+
+    #[test]
+    fn oversized_tcp_response_is_truncated() {
+        let mut huge = said("many.d.svc.cluster.local.", RecordType::A, 0);
+        huge.answers = vec![huge.answers[0].clone(); 5000];
+        let cut = Message::from_vec(&encode(&huge, None).unwrap()).unwrap();
+        assert!(cut.metadata.truncation && cut.answers.len() > 1000, "{}", cut.answers.len());
+    }
+
+    #[test]
+    fn edns_version_and_flags_are_honoured_and_transfers_refused() {
+        let check = |version: u8, kind: RecordType, expect: u16| {
+            let (mut query, mut edns) = (Message::from_vec(&question("cluster.local.", kind)).unwrap(), Edns::new());
+            edns.set_version(version).set_dnssec_ok(true);
+            query.set_edns(edns);
+            let Reply::Answer(reply) = answer(&zone(), &query.to_vec().unwrap(), 0) else { panic!("no answer") };
+            let reply = Message::from_vec(&encode(&reply, None).unwrap()).unwrap();
+            assert_eq!(u16::from(reply.metadata.response_code), expect);
+            assert!(reply.edns.is_some_and(|edns| edns.version() == 0 && edns.flags().dnssec_ok));
+        };
+        check(0, RecordType::SOA, 0);
+        check(1, RecordType::SOA, 16);
+        check(0, RecordType::AXFR, 5);
+    }
+
+    #[test]
+    fn alias_to_nothing_is_a_negative_answer() {
+        for (target, code) in [("web", ResponseCode::NoError), ("gone", ResponseCode::NXDomain)] {
+            let alias = format!(
+                r#"{{"metadata":{{}},"spec":{{"type":"ExternalName","externalName":"{target}.d.svc.cluster.local"}}}}"#
+            );
+            let mut zone = zone();
+            zone.set("d", "alias", Some(&serde_json::from_str(&alias).unwrap()), &[]);
+            let query = question("alias.d.svc.cluster.local.", RecordType::AAAA);
+            let Reply::Answer(reply) = answer(&zone, &query, 0) else { panic!("no answer") };
+            assert_eq!((reply.metadata.response_code, reply.answers.len(), reply.authorities.len()), (code, 1, 1));
+        }
     }
 }

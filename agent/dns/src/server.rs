@@ -261,9 +261,6 @@ impl Shared {
         // RFC 6840, 5.8; nobody has signed an alias of ours.
         reply.metadata.authentic_data =
             found.metadata.authentic_data && (signed || asked.metadata.authentic_data) && reply.answers.is_empty();
-        if let Some(edns) = &mut reply.edns {
-            edns.set_dnssec_ok(signed);
-        }
         reply.add_answers(found.answers).add_authorities(found.authorities).add_additionals(found.additionals);
         answer::encode(&reply, most)
     }

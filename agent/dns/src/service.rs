@@ -1,163 +1,189 @@
-//! The names that one service has, beneath its own name. What the zone says is made of these, one by one, so that a change costs that service's names.
+//! The names of one Service: its own, its endpoints' and its ports'.
+//!
+//! Endpoints and ports are stored as two lists, and records are built for each query: their product, the SRV records, is never stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use hickory_proto::rr::rdata::{CNAME, SRV};
-use hickory_proto::rr::{Name, RData};
-use k8s_openapi::api::core::v1::{Service, ServicePort};
+use hickory_proto::rr::{Name, RData, RecordType};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 
 const DNS_PORT: i32 = 53;
+/// Records of one type in a response. No more fit into the 65,535 bytes of a DNS message.
+pub const RECORDS_MAX: usize = 4096;
+
+#[derive(Debug, Clone, PartialEq)]
+struct Port {
+    /// `_name._protocol` in lower case; None for an unnamed port.
+    label: Option<String>,
+    number: u16,
+}
+
+impl Port {
+    fn new(name: Option<&str>, protocol: Option<&str>, number: i32) -> Option<Port> {
+        let label = |name| format!("_{name}._{}", protocol.unwrap_or("TCP")).to_ascii_lowercase();
+        Some(Port { label: name.filter(|name| !name.is_empty()).map(label), number: number.try_into().ok()? })
+    }
+}
+
+/// The published endpoints of an EndpointSlice, with their hostnames.
+#[derive(Debug, Clone, PartialEq)]
+struct Slice {
+    ports: Vec<Port>,
+    endpoints: Vec<(IpAddr, Option<Box<str>>)>,
+}
 
 /// The records of one service.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct ServiceNames {
     /// The service's own name, in lower case, without the final dot.
     own: String,
-    /// By what stands before the service's own name: nothing, `db-0`, `_sql._tcp`. A name without records is one below which there are names: it
-    /// exists, but has no data.
-    records: BTreeMap<String, Vec<RData>>,
-    /// What an address is called.
-    reverse: BTreeMap<IpAddr, Vec<Name>>,
+    alias: Option<Name>,
+    /// Empty for a headless Service.
+    cluster_ips: BTreeSet<IpAddr>,
+    ports: Vec<Port>,
+    slices: Vec<Slice>,
 }
 
 impl ServiceNames {
     /// The names of a service, which is called `own` as a whole. None at all when its object gives none that DNS can have.
     pub fn new(own: &str, service: &Service, slices: &[Arc<EndpointSlice>]) -> ServiceNames {
-        let mut names = ServiceNames::none(own);
+        let mut names = ServiceNames { own: own.to_ascii_lowercase(), ..ServiceNames::default() };
         let Some(spec) = &service.spec else { return names };
         if spec.type_.as_deref() == Some("ExternalName") {
-            if let Some(target) = spec.external_name.as_deref().and_then(fqdn) {
-                names.add("", RData::CNAME(CNAME(target)));
-            }
+            names.alias = spec.external_name.as_deref().and_then(fqdn);
             return names;
         }
-        let addresses: BTreeSet<IpAddr> =
+        names.cluster_ips =
             spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten()).filter_map(|ip| ip.parse().ok()).collect();
-        for ip in addresses {
-            names.address(ip);
-        }
-        // Only a headless service names its endpoints.
-        if spec.cluster_ip.as_deref() == Some("None") {
-            names.exists("");
-            for slice in slices.iter().filter(|slice| slice.address_type != "FQDN") {
-                for endpoint in slice.endpoints.iter().flatten().filter(|endpoint| is_published(endpoint)) {
-                    names.endpoint(slice, endpoint);
-                }
-            }
-        } else {
-            names.ports(spec.ports.as_deref().unwrap_or_default());
-        }
+        let ports = spec.ports.iter().flatten();
+        names.ports =
+            ports.filter_map(|port| Port::new(port.name.as_deref(), port.protocol.as_deref(), port.port)).collect();
+        let read = |slice: &Arc<EndpointSlice>| {
+            let ports = slice.ports.iter().flatten();
+            let ports = ports.filter_map(|port| Port::new(port.name.as_deref(), port.protocol.as_deref(), port.port?));
+            let endpoints = slice.endpoints.iter().flatten().filter(|one| is_published(one)).filter_map(|one| {
+                let hostname = one.hostname.as_ref().map(|name| name.to_ascii_lowercase().into());
+                Some((one.addresses.first()?.parse().ok()?, hostname))
+            });
+            Slice { ports: ports.collect(), endpoints: endpoints.collect() }
+        };
+        let slices = slices.iter().filter(|slice| slice.address_type != "FQDN").map(read);
+        names.slices = slices.filter(|slice| !slice.endpoints.is_empty()).collect();
         names
     }
 
     /// Cluster DNS itself, which has no Service.
     pub fn of_dns(own: &str, ip: IpAddr) -> ServiceNames {
-        let port = |name: &str, protocol: &str| ServicePort {
-            name: Some(name.to_owned()),
-            protocol: Some(protocol.to_owned()),
-            port: DNS_PORT,
-            ..ServicePort::default()
-        };
-        let mut names = ServiceNames::none(own);
-        names.address(ip);
-        names.ports(&[port("dns", "UDP"), port("dns-tcp", "TCP")]);
-        names
+        let ports = [("dns", "UDP"), ("dns-tcp", "TCP")]
+            .map(|(name, protocol)| Port::new(Some(name), Some(protocol), DNS_PORT));
+        let ports = ports.into_iter().flatten().collect();
+        ServiceNames { own: own.to_ascii_lowercase(), cluster_ips: [ip].into(), ports, ..ServiceNames::default() }
     }
 
-    fn none(own: &str) -> ServiceNames {
-        ServiceNames { own: own.to_ascii_lowercase(), records: BTreeMap::new(), reverse: BTreeMap::new() }
-    }
-
+    /// A headless Service without a ready endpoint has no name (Kubernetes DNS specification, 2.4.1).
     pub fn is_empty(&self) -> bool {
-        self.records.is_empty()
+        self.alias.is_none() && self.cluster_ips.is_empty() && self.slices.is_empty()
     }
 
-    /// Whether the service's own name has any data.
-    pub fn has_data(&self) -> bool {
-        self.records.get("").is_some_and(|records| !records.is_empty())
+    /// The records of a type, or the alias, of the name that stands beneath the service's own (empty: that itself). None if there is no such name.
+    pub fn get(&self, beneath: &str, kind: RecordType) -> Option<Vec<RData>> {
+        if let Some(target) = &self.alias {
+            return beneath.is_empty().then(|| vec![RData::CNAME(CNAME(target.clone()))]);
+        }
+        let wants = |one: RecordType| kind == one || kind == RecordType::ANY;
+        if beneath.starts_with('_') {
+            let is_it = |port: &Port| port.label.as_deref() == Some(beneath);
+            let is_above =
+                |port: &Port| port.label.as_ref().is_some_and(|label| label.rsplit('.').next() == Some(beneath));
+            let of_slices = self.slices.iter().flat_map(|slice| &slice.ports);
+            let mut offered =
+                self.ports.iter().filter(|_| !self.is_headless()).chain(of_slices.filter(|_| self.is_headless()));
+            let exists = offered.any(|port| is_it(port) || is_above(port));
+            return exists.then(|| if wants(RecordType::SRV) { self.srv("", is_it) } else { Vec::new() });
+        }
+        let addresses: BTreeSet<IpAddr> = match beneath.is_empty() && !self.is_headless() {
+            true => self.cluster_ips.clone(),
+            false => self.slices.iter().flat_map(|slice| slice.named(beneath)).map(|(ip, _)| *ip).collect(),
+        };
+        addresses.first()?;
+        let records = addresses.into_iter().map(RData::from).filter(|record| wants(record.record_type()));
+        let srv = if wants(RecordType::SRV) { self.srv(beneath, |_| true) } else { Vec::new() };
+        Some(records.take(RECORDS_MAX).chain(srv).collect())
     }
 
-    /// The records of the name that stands beneath the service's own (empty: that itself).
-    pub fn get(&self, beneath: &str) -> Option<&[RData]> {
-        self.records.get(beneath).map(Vec::as_slice)
+    /// The addresses of all SRV targets, by their names in lower case.
+    pub fn targets(&self) -> BTreeMap<String, BTreeSet<IpAddr>> {
+        let mut all = BTreeMap::from([(format!("{}.", self.own), self.cluster_ips.clone())]);
+        for endpoint in self.slices.iter().filter(|_| self.is_headless()).flat_map(|slice| &slice.endpoints) {
+            all.entry(self.name_of(endpoint)).or_default().insert(endpoint.0);
+        }
+        all
     }
 
     /// The addresses that have a name here.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.reverse.keys().copied()
+        let endpoints = self.slices.iter().flat_map(|slice| &slice.endpoints).map(|(ip, _)| *ip);
+        self.cluster_ips.iter().copied().chain(endpoints)
     }
 
-    /// What an address is called here.
-    pub fn called(&self, ip: IpAddr) -> &[Name] {
-        self.reverse.get(&ip).map(Vec::as_slice).unwrap_or_default()
-    }
-
-    fn whole(&self, beneath: &str) -> String {
-        if beneath.is_empty() { self.own.clone() } else { format!("{beneath}.{}", self.own) }
-    }
-
-    /// An address of the service itself.
-    fn address(&mut self, ip: IpAddr) {
-        self.add("", RData::from(ip));
-        if let Some(name) = fqdn(&self.own) {
-            self.reverse.entry(ip).or_default().push(name);
+    /// What an address is called here, and whether that is only the dashed address of a pod behind a cluster IP.
+    pub fn called(&self, ip: IpAddr) -> Option<(Name, bool)> {
+        if self.cluster_ips.contains(&ip) {
+            return Some((fqdn(&self.own)?, false));
         }
+        let endpoint = self.slices.iter().flat_map(|slice| &slice.endpoints).find(|(at, _)| *at == ip)?;
+        Some((fqdn(&self.name_of(endpoint))?, endpoint.1.is_none() && !self.is_headless()))
     }
 
-    fn ports(&mut self, ports: &[ServicePort]) {
-        let Some(target) = fqdn(&self.own) else { return };
-        for port in ports {
-            self.offer(port.name.as_deref(), port.protocol.as_deref(), port.port, &target);
-        }
+    fn is_headless(&self) -> bool {
+        self.cluster_ips.is_empty()
     }
 
-    fn endpoint(&mut self, slice: &EndpointSlice, endpoint: &Endpoint) {
-        let Some(ip) = endpoint.addresses.first().and_then(|ip| ip.parse::<IpAddr>().ok()) else { return };
-        let label = endpoint.hostname.clone().unwrap_or_else(|| dashed(ip)).to_ascii_lowercase();
-        let Some(target) = fqdn(&self.whole(&label)) else { return };
-        self.add("", RData::from(ip));
-        self.add(&label, RData::from(ip));
-        let called = self.reverse.entry(ip).or_default();
-        if !called.contains(&target) {
-            called.push(target.clone());
-        }
-        for port in slice.ports.iter().flatten() {
-            if let Some(number) = port.port {
-                self.offer(port.name.as_deref(), port.protocol.as_deref(), number, &target);
-            }
-        }
+    fn name_of(&self, (ip, hostname): &(IpAddr, Option<Box<str>>)) -> String {
+        format!("{}.{}.", hostname.as_deref().map_or_else(|| dashed(*ip), str::to_owned), self.own)
     }
 
-    /// A port under `_name._protocol`, and under the service itself.
-    fn offer(&mut self, port_name: Option<&str>, protocol: Option<&str>, port: i32, target: &Name) {
-        let Ok(number) = u16::try_from(port) else { return };
-        let record = RData::SRV(SRV::new(0, 100, number, target.clone()));
-        self.add("", record.clone());
-        if let Some(port_name) = port_name.filter(|name| !name.is_empty()) {
-            let protocol = protocol.unwrap_or("TCP");
-            self.add(&format!("_{port_name}._{protocol}").to_ascii_lowercase(), record);
+    /// The SRV records for some ports of one endpoint, or with an empty `label` of the Service.
+    fn srv(&self, label: &str, is_wanted: impl Fn(&Port) -> bool) -> Vec<RData> {
+        let record = |(target, port): (String, u16)| Some(RData::SRV(SRV::new(0, 100, port, fqdn(&target)?)));
+        let numbers = |ports: &[Port]| -> BTreeSet<u16> {
+            ports.iter().filter(|port| is_wanted(port)).map(|port| port.number).collect()
+        };
+        if label.is_empty() && !self.is_headless() {
+            let all = numbers(&self.ports).into_iter().map(|port| (self.own.clone(), port));
+            return all.take(RECORDS_MAX).filter_map(record).collect();
         }
+        let (mut seen, mut records) = (BTreeSet::new(), Vec::new());
+        for slice in &self.slices {
+            let ports = numbers(&slice.ports);
+            let all = slice.named(label).flat_map(|one| ports.iter().map(move |port| (self.name_of(one), *port)));
+            // A dual-stack pod is in two slices.
+            let new = all.take(RECORDS_MAX - records.len()).filter(|one| seen.insert(one.clone()));
+            records.extend(new.filter_map(record));
+        }
+        records
     }
+}
 
-    fn add(&mut self, beneath: &str, record: RData) {
-        self.exists(beneath);
-        let records = self.records.entry(beneath.to_owned()).or_default();
-        if !records.contains(&record) {
-            records.push(record);
-        }
+impl Slice {
+    /// The endpoints with this hostname or dashed address; all for an empty label.
+    fn named<'a>(&'a self, label: &'a str) -> impl Iterator<Item = &'a (IpAddr, Option<Box<str>>)> {
+        let address = undashed(label);
+        let has_it = move |(ip, hostname): &&(IpAddr, Option<Box<str>>)| {
+            hostname.as_deref() == Some(label) || address == Some(*ip)
+        };
+        self.endpoints.iter().filter(move |one| label.is_empty() || has_it(one))
     }
+}
 
-    /// The name and every name above it, up to the service's own.
-    fn exists(&mut self, beneath: &str) {
-        let mut rest = beneath;
-        while !self.records.contains_key(rest) {
-            self.records.insert(rest.to_owned(), Vec::new());
-            rest = rest.split_once('.').map_or("", |(_, above)| above);
-        }
-    }
+/// The address that a label such as `10-42-0-5` or `fd42--5` spells.
+pub fn undashed(label: &str) -> Option<IpAddr> {
+    let label = Some(label).filter(|label| !label.contains('.'))?;
+    label.replace('-', ".").parse().or_else(|_| label.replace('-', ":").parse()).ok()
 }
 
 /// An address as a label, which neither begins nor ends with a dash.

@@ -2,17 +2,17 @@
 //!
 //! A zone is a value: a copy shares with it what did not change, and a service that changes costs its own names.
 
-use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use hickory_proto::rr::rdata::{CNAME, PTR, SOA, TXT};
+use hickory_proto::rr::rdata::{CNAME, NS, PTR, SOA, TXT};
 use hickory_proto::rr::{Name, RData, RecordType};
 use imbl::{OrdMap, OrdSet};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
-use crate::service::{ServiceNames, fqdn};
+use crate::service::{RECORDS_MAX, ServiceNames, fqdn, undashed};
 
 /// Seconds for which an answer may be kept; the specification suggests few, because endpoints change.
 pub const TTL_S: u32 = 5;
@@ -35,7 +35,7 @@ pub struct Zone {
     /// Those that have a name.
     services: OrdMap<Key, Arc<ServiceNames>>,
     /// Which services have a name for an address.
-    named_by: OrdSet<(IpAddr, Key)>,
+    named_by: OrdSet<(IpAddr, Arc<Key>)>,
     /// Cluster DNS itself, and its address.
     dns: Option<(IpAddr, Arc<ServiceNames>)>,
     /// The Services are not known yet. A missing name then gets SERVFAIL, because clients cache NXDOMAIN and do not retry it.
@@ -83,20 +83,32 @@ impl Zone {
 
     /// Takes in what a service is now, with all of its slices; none: it is gone. What cannot be a DNS name is left out.
     pub fn set(&mut self, namespace: &str, name: &str, service: Option<&Service>, slices: &[Arc<EndpointSlice>]) {
-        let key = (namespace.to_owned(), name.to_owned());
+        let key = Arc::new((namespace.to_owned(), name.to_owned()));
         let own = format!("{name}.{namespace}.svc.{}", self.domain);
         let names = service.map(|service| ServiceNames::new(&own, service, slices)).filter(|names| !names.is_empty());
-        if let Some(before) = self.services.remove(&key) {
-            for ip in before.addresses() {
-                self.named_by.remove(&(ip, key.clone()));
-            }
+        let addresses = |names: Option<&ServiceNames>| -> BTreeSet<_> {
+            names.into_iter().flat_map(ServiceNames::addresses).collect()
+        };
+        let (before, now) = (addresses(self.services.remove(&*key).as_deref()), addresses(names.as_ref()));
+        for ip in before.difference(&now) {
+            self.named_by.remove(&(*ip, key.clone()));
+        }
+        for ip in now.difference(&before) {
+            self.named_by.insert((*ip, key.clone()));
         }
         if let Some(names) = names {
-            for ip in names.addresses() {
-                self.named_by.insert((ip, key.clone()));
-            }
-            self.services.insert(key, Arc::new(names));
+            self.services.insert(Key::clone(&key), Arc::new(names));
         }
+    }
+
+    /// The addresses of the targets of a Service's SRV records, given one of them.
+    pub fn targets(&self, one: &Name) -> BTreeMap<String, BTreeSet<IpAddr>> {
+        let name = one.to_ascii();
+        let service = || {
+            let mut labels = self.inside(name.trim_end_matches('.'))?.strip_suffix(".svc")?.rsplit('.');
+            self.service(labels.next()?, labels.next()?)
+        };
+        service().map(|names| names.targets()).unwrap_or_default()
     }
 
     /// The domain, without the final dot.
@@ -135,13 +147,10 @@ impl Zone {
     fn find_once(&self, name: &Name, kind: RecordType) -> Found {
         let name = name.to_lowercase().to_ascii();
         let name = name.trim_end_matches('.');
-        if name == self.domain && kind == RecordType::SOA {
-            return Found::Records(vec![self.start_of_authority.clone()]);
-        }
         if let Some(searched) = self.inside(name).and_then(|inside| inside.strip_suffix(".search")) {
             return self.completed(searched, kind);
         }
-        let Some(records) = self.records(name) else {
+        let Some(records) = self.records(name, kind) else {
             return self.inside(name).map_or(Found::Elsewhere, |inside| synthesized(inside, kind));
         };
         if let [RData::CNAME(CNAME(target))] = &*records
@@ -150,7 +159,7 @@ impl Zone {
             return Found::Alias { targets: vec![target.clone()], records: None };
         }
         let picked: Vec<RData> =
-            records.iter().filter(|record| kind == RecordType::ANY || record.record_type() == kind).cloned().collect();
+            records.into_iter().filter(|record| kind == RecordType::ANY || record.record_type() == kind).collect();
         if picked.is_empty() { Found::NoData } else { Found::Records(picked) }
     }
 
@@ -178,20 +187,25 @@ impl Zone {
         otherwise
     }
 
-    /// The records of a name; none where there is no such name. A name below which there are names exists, but has no data.
-    fn records(&self, name: &str) -> Option<Cow<'_, [RData]>> {
-        let Some(inside) = self.inside(name) else { return self.reverse(name).map(Cow::Owned) };
+    /// The records of a name, at least those of this type; none where there is no such name. A name below which there are names exists, but has no data.
+    fn records(&self, name: &str, kind: RecordType) -> Option<Vec<RData>> {
+        let Some(inside) = self.inside(name) else { return self.reverse(name) };
         match inside {
-            "" | "svc" | "pod" | "search" => return Some(Cow::Borrowed(&[])),
-            "dns-version" => return Some(vec![RData::TXT(TXT::new(vec![SCHEMA_VERSION.to_owned()]))].into()),
+            "" => {
+                let server = fqdn(&format!("ns.dns.{name}")).map(|server| RData::NS(NS(server)));
+                return Some([self.start_of_authority.clone()].into_iter().chain(server).collect());
+            }
+            "svc" | "pod" | "search" | "dns" => return Some(Vec::new()),
+            "ns.dns" => return Some(self.dns.iter().map(|(ip, _)| RData::from(*ip)).collect()),
+            "dns-version" => return Some(vec![RData::TXT(TXT::new(vec![SCHEMA_VERSION.to_owned()]))]),
             _ => {}
         }
         let inside = inside.strip_suffix(".svc")?;
         let Some((rest, namespace)) = inside.rsplit_once('.') else {
-            return self.has_namespace(inside).then_some(Cow::Borrowed(&[]));
+            return self.has_namespace(inside).then(Vec::new);
         };
         let (beneath, service) = rest.rsplit_once('.').unwrap_or(("", rest));
-        self.service(namespace, service)?.get(beneath).map(Cow::Borrowed)
+        self.service(namespace, service)?.get(beneath, kind)
     }
 
     /// What of a name stands before the domain; none for one of another domain.
@@ -203,7 +217,7 @@ impl Zone {
     fn service(&self, namespace: &str, name: &str) -> Option<&Arc<ServiceNames>> {
         let known = self.services.get(&(namespace.to_owned(), name.to_owned()));
         let dns = self.dns.as_ref().filter(|_| (namespace, name) == DNS_SERVICE).map(|(_, names)| names);
-        known.filter(|names| dns.is_none() || names.has_data()).or(dns)
+        known.or(dns)
     }
 
     /// Whether anything in a namespace has a name.
@@ -215,17 +229,17 @@ impl Zone {
     /// What the address is called that a reverse name stands for.
     fn reverse(&self, name: &str) -> Option<Vec<RData>> {
         let ip = reversed(name)?;
-        let named_by = self.named_by.range((ip, Key::default())..).take_while(|(at, _)| *at == ip);
-        let services = named_by.filter_map(|(_, key)| self.services.get(key));
+        let named_by = self.named_by.range((ip, Arc::default())..).take_while(|(at, _)| *at == ip);
+        let services = named_by.filter_map(|(_, key)| self.services.get(&**key));
         let dns = self.dns.iter().filter(|(at, _)| *at == ip).map(|(_, names)| names);
-        let mut records: Vec<RData> = Vec::new();
-        for name in services.chain(dns).flat_map(|names| names.called(ip)) {
-            let record = RData::PTR(PTR(name.clone()));
-            if !records.contains(&record) {
-                records.push(record);
-            }
+        let mut names: Vec<_> = services.chain(dns).take(RECORDS_MAX).filter_map(|names| names.called(ip)).collect();
+        // Clients take the first record, so a pod's stable name must not compete with its names behind cluster IPs.
+        if names.iter().any(|(_, is_incidental)| !is_incidental) {
+            names.retain(|(_, is_incidental)| !is_incidental);
         }
-        (!records.is_empty()).then_some(records)
+        let mut seen = BTreeSet::new();
+        names.retain(|(name, _)| seen.insert(name.clone()));
+        (!names.is_empty()).then(|| names.into_iter().map(|(name, _)| RData::PTR(PTR(name))).collect())
     }
 }
 
@@ -246,13 +260,11 @@ fn synthesized(inside: &str, kind: RecordType) -> Found {
     match inside.split_once('.') {
         // A namespace of pods.
         None => Found::NoData,
-        Some((dashed, namespace)) if !namespace.contains('.') => {
-            match dashed.replace('-', ".").parse::<IpAddr>().or(dashed.replace('-', ":").parse()).map(RData::from) {
-                Ok(record) if kind == record.record_type() || kind == RecordType::ANY => Found::Records(vec![record]),
-                Ok(_) => Found::NoData,
-                Err(_) => Found::NoName,
-            }
-        }
+        Some((dashed, namespace)) if !namespace.contains('.') => match undashed(dashed).map(RData::from) {
+            Some(record) if kind == record.record_type() || kind == RecordType::ANY => Found::Records(vec![record]),
+            Some(_) => Found::NoData,
+            None => Found::NoName,
+        },
         Some(_) => Found::NoName,
     }
 }
@@ -358,7 +370,7 @@ mod tests {
         put(&mut zone, &DATABASE.replace(r#""db""#, r#""db2""#), &[DATABASE_SLICE]);
         check(&zone, "10.42.1.5, 10.42.1.6", "10.42.1.5", &format!("{db}, {other}"));
         put(&mut zone, DATABASE, &[]);
-        check(&zone, "NoData", "NoName", other);
+        check(&zone, "NoName", "NoName", other);
         put(&mut zone, DATABASE, &[DATABASE_SLICE]);
         zone.set("data", "db2", None, &[]);
         assert_eq!(zone, before);
@@ -438,7 +450,7 @@ mod tests {
             SRV,
             "0 100 5432 db-0.db.data.svc.cluster.local., 0 100 5432 10-42-1-6.db.data.svc.cluster.local.",
         );
-        check("empty.default.svc.cluster.local.", A, "NoData");
+        check("empty.default.svc.cluster.local.", A, "NoName");
         check("away.default.svc.cluster.local.", A, "-> Example.com. upstream");
         check("near.default.svc.cluster.local.", A, "-> web.default.svc.cluster.local. 10.43.0.9");
         check("near.default.svc.cluster.local.", AAAA, "-> web.default.svc.cluster.local. ");
@@ -466,8 +478,40 @@ mod tests {
         check("9.9.43.10.in-addr.arpa.", PTR, "Elsewhere");
         check("dns-version.cluster.local.", TXT, "1.1.0");
         check("cluster.local.", SOA, "ns.dns.cluster.local. hostmaster.cluster.local. 1 7200 1800 86400 5");
+        check("cluster.local.", RecordType::NS, "ns.dns.cluster.local.");
+        check("ns.dns.cluster.local.", A, "10.43.0.10");
+        check("dns.cluster.local.", A, "NoData");
         check("notcluster.local.", A, "Elsewhere");
         check("example.com.", A, "Elsewhere");
         check(".", A, "Elsewhere");
+    }
+
+    #[test]
+    fn endpoints_behind_a_cluster_ip_have_names() {
+        let mut zone = zone();
+        let slice = DATABASE_SLICE.replace("10.42.1.5", "10.42.1.8").replace(r#""hostname":"db-0","#, "");
+        put(&mut zone, &DATABASE.replace("None", "10.43.0.5").replace(r#""db""#, r#""rw""#), &[&slice]);
+        let check = |name: &str, kind, expect: &str| assert_eq!(found(&zone, name, kind), expect, "{name}");
+        let name = "10-42-1-8.rw.data.svc.cluster.local.";
+        check("rw.data.svc.cluster.local.", RecordType::A, "10.43.0.5");
+        check(name, RecordType::A, "10.42.1.8");
+        check(name, RecordType::AAAA, "NoData");
+        check(name, RecordType::SRV, &format!("0 100 5432 {name}"));
+        check("10-42-1-9.rw.data.svc.cluster.local.", RecordType::A, "NoName");
+        check("8.1.42.10.in-addr.arpa.", RecordType::PTR, name);
+        check("6.1.42.10.in-addr.arpa.", RecordType::PTR, "10-42-1-6.db.data.svc.cluster.local.");
+    }
+
+    #[test]
+    fn endpoints_do_not_multiply_with_ports() {
+        let list = |one: fn(u16) -> String| (1..=1000).map(one).collect::<Vec<_>>().join(",");
+        let ports = list(|n| format!(r#"{{"name":"p{n}","port":{n}}}"#));
+        let endpoints = list(|n| format!(r#"{{"addresses":["fd42::{n}"]}}"#));
+        let slice = format!(r#"{{"metadata":{{}},"addressType":"IPv6","ports":[{ports}],"endpoints":[{endpoints}]}}"#);
+        let mut zone = zone();
+        put(&mut zone, DATABASE, &[&slice]);
+        let count =
+            |name: &str| found(&zone, &format!("{name}.data.svc.cluster.local."), RecordType::SRV).split(',').count();
+        assert_eq!([count("db"), count("_p7._tcp.db")], [RECORDS_MAX, 1000]);
     }
 }
