@@ -1,5 +1,6 @@
 //! The cluster's account with an authority: made once, and kept in a Secret for whichever server leads.
 
+use super::retry_after::RetryAfter;
 use super::secrets;
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
@@ -17,30 +18,32 @@ pub const CONFIG: &str = "skiff-acme";
 const ACCOUNTS: &str = "skiff-acme-accounts";
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-struct Https(reqwest::Client);
+struct Https(reqwest::Client, RetryAfter);
 
 impl HttpClient for Https {
     fn request(&self, request: http::Request<BodyWrapper<Bytes>>) -> BoxFuture<'static, Result<BytesResponse, Error>> {
         let (head, body) = request.into_parts();
         let request = self.0.request(head.method, head.uri.to_string()).headers(head.headers);
+        let retry_after = self.1.clone();
         Box::pin(async move {
             let Ok(body) = body.collect().await;
             let response = request.body(body.to_bytes()).send().await.map_err(|error| Error::Other(error.into()))?;
+            retry_after.record(response.status(), response.headers(), jiff::Timestamp::now());
             Ok(http::Response::from(response).map(|body| Limited::new(body, ANSWER_BYTES_MAX)).into())
         })
     }
 }
 
 /// Without `authorities` it trusts those of this machine.
-fn https(authorities: &str) -> reqwest::Result<Https> {
+fn https(authorities: &str, retry_after: &RetryAfter) -> reqwest::Result<Https> {
     let mut builder = reqwest::Client::builder().https_only(true).timeout(Duration::from_secs(30));
     if !authorities.is_empty() {
         builder = builder.tls_certs_only(reqwest::Certificate::from_pem_bundle(authorities.as_bytes())?);
     }
-    builder.build().map(Https)
+    builder.build().map(|client| Https(client, retry_after.clone()))
 }
 
-pub async fn open(client: &Client) -> anyhow::Result<Account> {
+pub async fn open(client: &Client, retry_after: &RetryAfter) -> anyhow::Result<Account> {
     let config = client.find(&*secrets::kind("configmaps")?, SYSTEM, CONFIG).await?.unwrap_or_default();
     let said = |name: &str| config["data"][name].as_str().unwrap_or_default().trim();
     let (directory, email) = (said("directory"), said("email"));
@@ -48,8 +51,9 @@ pub async fn open(client: &Client) -> anyhow::Result<Account> {
         directory.starts_with("https://") && directory.parse::<http::Uri>().is_ok() && said("agree-to-terms") == "true",
         "no authority is named; the ConfigMap {SYSTEM}/{CONFIG} needs directory=https://... and agree-to-terms=true"
     );
-    let builder =
-        Account::builder_with_http(Box::new(https(said("ca.crt")).context("reading whom to trust (ca.crt)")?));
+    let builder = Account::builder_with_http(Box::new(
+        https(said("ca.crt"), retry_after).context("reading whom to trust (ca.crt)")?,
+    ));
     // One for each authority and address: who tries another and comes back has the old one again.
     let name: String =
         Sha256::digest(format!("{directory} {email}"))[..8].iter().map(|byte| format!("{byte:02x}")).collect();

@@ -5,12 +5,14 @@
 mod account;
 mod order;
 mod pace;
+mod retry_after;
 mod secrets;
 
 use account::{CONFIG, SYSTEM};
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 use pace::Pace;
+use retry_after::RetryAfter;
 use skiff_apiserver::Client;
 use skiff_fleet::Beats;
 use skiff_manager::Leading;
@@ -71,6 +73,7 @@ impl Keeper {
         let situation = {
             let view = self.leading.view.read();
             let config = view.config_maps.get(&Key::new(SYSTEM, CONFIG)).map(|one| &one.identity.resource_version);
+            self.pace.follow_config(config.map_or("", String::as_str));
             let secret = view.secrets.get(key).map(|one| &one.identity.resource_version);
             format!("{:?}", (&wish.hosts, &wish.refused, config, secret))
         };
@@ -81,7 +84,7 @@ impl Keeper {
             Ok(Some(renewal)) => return self.pace.rest(key, situation, renewal),
             Ok(None) => (false, format!("the Secret {:?} has a new certificate for {:?}", key.name, wish.hosts)),
             Err(error) => {
-                let wait = self.pace.fail(key, situation, Timestamp::now());
+                let wait = self.pace.fail(key, situation, &wish.hosts, Timestamp::now());
                 (true, format!("getting a certificate for {:?}: {error:#}; it is tried again in {wait:#}", wish.hosts))
             }
         };
@@ -119,8 +122,14 @@ impl Keeper {
     }
 
     async fn order(&mut self, key: &Key, hosts: &BTreeSet<String>) -> anyhow::Result<[String; 2]> {
+        ensure!(
+            self.pace.held_until(hosts, Timestamp::now()).is_none(),
+            "the ACME server's Retry-After has not passed"
+        );
+        let (retry_after, mut has_account) = (RetryAfter::default(), false);
         let ordering = async {
-            let account = account::open(&self.client).await?;
+            let account = account::open(&self.client, &retry_after).await?;
+            has_account = true;
             ensure!(
                 self.pace.spend(&key.namespace, Timestamp::now()),
                 "this namespace has ordered too many within an hour"
@@ -128,6 +137,10 @@ impl Keeper {
             order::certificate(&account, hosts, (&self.client, &self.leading, &self.beats)).await
         };
         let ordered = timeout(ORDER_MAX, ordering).await;
+        if let Some(until) = retry_after.take().filter(|_| !matches!(ordered, Ok(Ok(_)))) {
+            // Most limits are per domain, and one tenant's must not stop the others' renewals.
+            self.pace.hold(has_account.then(|| hosts.clone()), until);
+        }
         secrets::remove(&self.client, &acme::challenges()).await;
         ordered.context("the authority takes too long")?
     }

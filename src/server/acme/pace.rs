@@ -15,6 +15,10 @@ const WAITS_MINUTES: [i64; 4] = [1, 5, 20, 55];
 pub struct Pace {
     waiting: BTreeMap<Key, Wait>,
     orders: Vec<(String, Timestamp)>,
+    /// From `Retry-After`: until when these hosts are not ordered, or with None no hosts at all.
+    holds: Vec<(Option<BTreeSet<String>>, Timestamp)>,
+    /// The version of the ConfigMap that names the server from which they came.
+    config: String,
 }
 
 struct Wait {
@@ -33,9 +37,32 @@ impl Pace {
         self.waiting.insert(key.clone(), Wait { situation, until, failures: 0 });
     }
 
-    /// Says how long it waits now.
-    pub fn fail(&mut self, key: &Key, situation: String, now: Timestamp) -> SignedDuration {
+    pub fn hold(&mut self, hosts: Option<BTreeSet<String>>, until: Timestamp) {
+        self.holds.push((hosts, until));
+    }
+
+    /// Only an edit of the ConfigMap ends a hold early. A tenant's edits do not.
+    pub fn follow_config(&mut self, version: &str) {
+        if self.config != version {
+            (self.config, self.holds) = (version.to_owned(), Vec::new());
+        }
+    }
+
+    pub fn held_until(&self, hosts: &BTreeSet<String>, now: Timestamp) -> Option<Timestamp> {
+        let holds = self.holds.iter().filter(|(held, _)| held.as_ref().is_none_or(|held| !held.is_disjoint(hosts)));
+        holds.map(|(_, until)| *until).max().filter(|until| *until > now)
+    }
+
+    /// Returns the time until the next order.
+    pub fn fail(&mut self, key: &Key, situation: String, hosts: &BTreeSet<String>, now: Timestamp) -> SignedDuration {
         let before = self.waiting.get(key).filter(|wait| wait.situation == situation).map_or(0, |wait| wait.failures);
+        if let Some(until) = self.held_until(hosts, now) {
+            let wait = SignedDuration::from_secs(until.duration_since(now).as_secs().saturating_add(1).max(60));
+            // A longer hold is reported again before its event expires.
+            let until = now + wait.min(SignedDuration::from_mins(WAITS_MINUTES[WAITS_MINUTES.len() - 1]));
+            self.waiting.insert(key.clone(), Wait { situation, until, failures: before });
+            return wait;
+        }
         let wait = SignedDuration::from_mins(WAITS_MINUTES[before.min(WAITS_MINUTES.len() - 1)]);
         self.waiting.insert(key.clone(), Wait { situation, until: now + wait, failures: before + 1 });
         wait
@@ -51,6 +78,7 @@ impl Pace {
     /// Forgets what counts no more.
     pub fn keep(&mut self, is_wished: impl Fn(&Key) -> bool, now: Timestamp) {
         self.waiting.retain(|key, _| is_wished(key));
+        self.holds.retain(|(_, until)| *until > now);
         self.orders.retain(|(_, at)| now.duration_since(*at).as_hours() < 1);
     }
 }
@@ -76,7 +104,7 @@ mod tests {
     #[test]
     fn failures_wait_longer_until_something_is_mended() {
         let (mut pace, key) = (Pace::default(), Key::new("d", "s"));
-        assert_eq!([0; 5].map(|_| pace.fail(&key, "a".into(), at(0)).as_mins()), [1, 5, 20, 55, 55]);
+        assert_eq!([0; 5].map(|_| pace.fail(&key, "a".into(), &BTreeSet::new(), at(0)).as_mins()), [1, 5, 20, 55, 55]);
         let waits = [("a", 54), ("a", 55), ("b", 0)].map(|(situation, minute)| pace.waits(&key, situation, at(minute)));
         assert_eq!(waits, [true, false, false]);
     }
@@ -99,5 +127,19 @@ mod tests {
         assert_eq!(renewal(pem.as_bytes(), &["b".into()].into()), Some(at(3 * 24 * 60)));
         assert_eq!(renewal(pem.as_bytes(), &["b".into(), "c".into()].into()), None);
         assert_eq!(renewal(b"none", &BTreeSet::new()), None);
+    }
+
+    #[test]
+    fn retry_after_holds_its_hosts_despite_edits() {
+        let (mut pace, key) = (Pace::default(), Key::new("d", "s"));
+        let hosts = |names: &str| names.split(' ').map(str::to_owned).collect::<BTreeSet<_>>();
+        pace.hold(Some(hosts("a")), at(180));
+        assert_eq!(pace.fail(&key, "edited".into(), &hosts("a b"), at(0)).as_mins(), 180);
+        let held = [("a b", 179), ("a", 180), ("c", 0)].map(|(names, now)| pace.held_until(&hosts(names), at(now)));
+        assert_eq!(held, [Some(at(180)), None, None]);
+        pace.hold(None, at(10));
+        assert_eq!(pace.held_until(&hosts("c"), at(0)), Some(at(10)));
+        pace.follow_config("another server");
+        assert_eq!(pace.held_until(&hosts("a"), at(0)), None);
     }
 }

@@ -1,0 +1,52 @@
+//! The `Retry-After` header of an ACME server that rate-limits or is unavailable (RFC 8555, section 6.6). The ACME library drops it, so the HTTP client records it.
+
+use http::{HeaderMap, StatusCode};
+use jiff::{SignedDuration, Timestamp};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// Let's Encrypt's longest window. A wrong header must not stop renewals for good.
+const WAIT_MAX: SignedDuration = SignedDuration::from_hours(7 * 24);
+
+/// The time that the last such response named. Clones share it.
+#[derive(Clone, Default)]
+pub struct RetryAfter(Arc<Mutex<Option<Timestamp>>>);
+
+impl RetryAfter {
+    pub fn record(&self, status: StatusCode, headers: &HeaderMap, now: Timestamp) {
+        let value = headers.get(http::header::RETRY_AFTER).and_then(|value| value.to_str().ok());
+        if let (429 | 503, Some(wait)) = (status.as_u16(), value.and_then(|value| parse(value.trim(), now))) {
+            *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(now + wait.clamp(SignedDuration::ZERO, WAIT_MAX));
+        }
+    }
+
+    pub fn take(&self) -> Option<Timestamp> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+}
+
+/// Seconds or an HTTP date (RFC 9110, section 10.2.3).
+fn parse(value: &str, now: Timestamp) -> Option<SignedDuration> {
+    let date = || Some(jiff::fmt::rfc2822::parse(value).ok()?.timestamp().duration_since(now));
+    value.parse().ok().map(SignedDuration::from_secs).or_else(date)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_seconds_and_dates_of_rate_limits() {
+        let check = |status: u16, value: &str, expect: Option<i64>| {
+            let (seen, headers) =
+                (RetryAfter::default(), HeaderMap::from_iter([(http::header::RETRY_AFTER, value.parse().unwrap())]));
+            seen.record(StatusCode::from_u16(status).unwrap(), &headers, Timestamp::UNIX_EPOCH);
+            assert_eq!(seen.take().map(Timestamp::as_second), expect, "{status} {value}");
+        };
+        check(429, "7200", Some(7200));
+        check(503, "Thu, 01 Jan 1970 03:00:00 GMT", Some(10_800));
+        check(429, "99999999999", Some(WAIT_MAX.as_secs()));
+        check(429, "soon", None);
+        check(200, "3", None);
+    }
+}
