@@ -3,9 +3,12 @@
 //! Whatever could be refused has been by the time that it stands here: who may attach where, and who may name whose Service or Secret, the servers decide.
 //! A host is written as it is, as `*.` before the rest of one, or empty, which is any.
 
+pub mod ownership;
 mod pattern;
 mod report;
+pub mod restrictions;
 mod rule;
+pub mod service_limits;
 mod socket;
 mod tls;
 
@@ -19,10 +22,13 @@ pub use socket::Socket;
 pub use tls::{AltName, Authorities, BackendTls};
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// The name under which agents are told of [`Part`]s.
 pub const RESOURCE: &str = "routing";
+/// A GatewayClass that names this is served by the nodes.
+pub const GATEWAY_CONTROLLER: &str = "skiff.dev/gateway";
 
 /// What a node is told in one piece.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -88,7 +94,7 @@ pub struct Listener {
     pub port: u16,
     pub host: String,
     pub protocol: Protocol,
-    /// The second in which its Gateway was made.
+    /// The second in which its Gateway was created, or in which an edit added it.
     pub since: i64,
     /// Where its certificates are: `NAMESPACE/NAME`.
     pub secrets: Vec<String>,
@@ -123,6 +129,9 @@ pub struct Attachment {
     pub is_udp: bool,
     pub listener_host: String,
     pub hosts: Vec<String>,
+    /// The second in which an edit added a host, for those that are younger than the route.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub claimed_at: BTreeMap<String, i64>,
 }
 
 /// Whether all that `narrow` stands for is meant by `wide` too, whose `*` is one label or more.

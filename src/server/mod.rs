@@ -294,6 +294,7 @@ fn api_config(shared: &Shared) -> anyhow::Result<ApiConfig> {
     config.audit = options.audit.clone();
     config.service_cidr = shared.ranges.services[0];
     config.second_service_cidr = shared.ranges.services.get(1).copied();
+    config.balancer_pool = options.balancer_pool.clone();
     config.anonymous = options.anonymous;
     config.ca_pem = shared.authority.bundle();
     config.trust = Some(shared.authority.trust().clone());

@@ -16,6 +16,7 @@ pub const ELSEWHERE: &[(&str, &[&str])] = &[
     ("src/commands/kube/discovery.rs", &["singularResource", "responseKind.kind"]),
     // The Gateway API, whose kinds are defined on demand.
     ("controller/reconcile/src/outside/gateway", &[]),
+    ("controller/apiserver/src/admission/host_claims.rs", &["spec.controllerName"]),
     ("controller/reconcile/src/outside/acme.rs", &["tls.certificateRefs"]),
     // Tables, as the API prints lists.
     ("src/commands/kube/get.rs", &["rows"]),

@@ -119,6 +119,9 @@ impl Reception {
     async fn join(&self, guest: impl AsyncRead + AsyncWrite, origin: &Origin, heard: Option<&[u8]>) -> io::Result<()> {
         let found = self.pods(origin, heard.is_some());
         let (route, pods) = found.ok_or_else(|| io::Error::other("no route has a backend for it"))?;
+        if !self.proxy.quota.admit(&origin.charge, &route) {
+            return Err(io::Error::other(format!("the namespace of {route} has too many connections")));
+        }
         for pod in pods {
             let _busy = Busy::new(pod.clone());
             let Ok(mut stream) = Box::pin(pod.dial(None)).await else { continue };
@@ -142,8 +145,10 @@ impl Reception {
             Box::pin(async move {
                 let (proxy, origin) = &*shared;
                 let mut response = proxy.serve(origin, request).await;
+                let is_over_quota = response.status() == StatusCode::SERVICE_UNAVAILABLE && !origin.charge.is_held();
+                let is_last = is_over_quota || *proxy.draining.borrow();
                 // Closing an idle connection would race with the client's next request. This way the client knows first.
-                if !is_http2 && *proxy.draining.borrow() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                if !is_http2 && is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
                 Ok::<_, Infallible>(response.map(|answer| answer.during(visit)))

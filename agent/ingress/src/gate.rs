@@ -25,6 +25,8 @@ pub struct Bounds {
     pub head_timeout: Duration,
     /// For so long a client may take nothing of what is sent to it (120 s).
     pub stall_timeout: Duration,
+    /// An upgraded connection closes after this long without a byte in either direction (1 h).
+    pub upgrade_idle_timeout: Duration,
 }
 
 impl Default for Bounds {
@@ -35,6 +37,7 @@ impl Default for Bounds {
             flows: 4096,
             head_timeout: Duration::from_secs(20),
             stall_timeout: Duration::from_secs(120),
+            upgrade_idle_timeout: Duration::from_secs(3600),
         }
     }
 }

@@ -8,6 +8,7 @@ use http::header::{CONNECTION, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, Head
 
 use skiff_routing::Transport;
 
+use crate::quota::Charge;
 use crate::routes::Entry;
 use crate::trust::Shown;
 
@@ -21,6 +22,7 @@ pub struct Origin {
     /// What the client asked for when TLS began.
     pub server_name: Option<String>,
     pub shown: Shown,
+    pub charge: Charge,
     /// What pods are told of it: the same for each request.
     told: [(HeaderName, HeaderValue); 4],
 }
@@ -36,7 +38,7 @@ impl Origin {
             ("x-real-ip", address),
         ];
         let told = told.map(|(name, value)| (HeaderName::from_static(name), value));
-        Origin { client, local, entry, server_name: None, shown: Shown::default(), told }
+        Origin { client, local, entry, server_name: None, shown: Shown::default(), charge: Charge::default(), told }
     }
 }
 

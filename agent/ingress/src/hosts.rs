@@ -1,4 +1,4 @@
-//! Hosts, as Ingresses name them: which an Ingress has rules for, for which of them its `tls` is, and whose claim to one counts.
+//! Hosts, as Ingresses name them: which an Ingress has rules for, and for which of them its `tls` is.
 //!
 //! A host is written as it is, as `*.` before the rest of one, or empty, which is any.
 
@@ -19,17 +19,6 @@ pub fn keys(host: &str) -> impl Iterator<Item = &str> + Clone {
 /// The same where a wildcard stands for one label only, as in Ingresses.
 pub fn near_keys(host: &str) -> [&str; 3] {
     [host, host.find('.').map_or("", |at| &host[at..]), ""]
-}
-
-/// Ingresses in the order in which their claims count.
-pub fn oldest_first<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> Vec<&'a Ingress> {
-    let mut all: Vec<_> = ingresses.into_iter().collect();
-    let made = |ingress: &Ingress| ingress.metadata.creation_timestamp.as_ref().map(|at| at.0);
-    all.sort_by(|a, b| {
-        let name = |ingress: &'a Ingress| (&ingress.metadata.namespace, &ingress.metadata.name);
-        made(a).cmp(&made(b)).then_with(|| name(a).cmp(&name(b)))
-    });
-    all
 }
 
 /// The host that a rule is for.

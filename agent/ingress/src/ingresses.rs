@@ -3,80 +3,134 @@
 //! The rules are those of the Kubernetes documentation, "Ingress" ("Path types", "Multiple matches", "Hostname wildcards"): a host as it is goes before a wildcard, which
 //! stands for one label, and that before a rule without a host; the longest path wins, and of equals the exact one. Where two Ingresses claim the same, the older has it.
 //!
-//! A host belongs to the namespace of the oldest Ingress with a rule for it. What other namespaces say of it is not heard, and what they say of wildcards and of any host
-//! is not for it either: who is in one namespace must not get requests that are meant for another.
+//! [`skiff_routing::ownership`] decides which namespace has a host. A host never uses the rules, the default backend or the certificate of another namespace's wildcard or
+//! hostless Ingress, unless the wildcard's owner shared it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
+use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes, HostClaim, Owners, SHARE_WITH};
+use skiff_routing::restrictions::{Restriction, Scope};
 use skiff_routing::{Action, Match, Port, Share, Target, Terms};
 
-use crate::hosts::{self, key, near_keys, oldest_first};
-use crate::site::{Choice, Paths, Site};
+use crate::denied::DeniedPath;
+use crate::hosts::{self, key, near_keys};
+use crate::site::{Choice, Fallbacks, Paths, Site};
 
 /// Annotations of an Ingress begin with this.
 const PREFIX: &str = "ingress.skiff.dev/";
+/// Certificates of one host. The first usable one is served.
+const SECRETS_MAX: usize = 8;
 
-/// What the namespace that has a host says of it.
+/// The granted claims to one host, merged.
 #[derive(Default)]
-struct Claim<'i> {
-    namespace: &'i str,
+struct Host<'i> {
+    tenant: &'i str,
     has_tls: bool,
     secrets: Vec<String>,
     paths: Arc<Paths>,
 }
 
+/// An Ingress with its paths grouped by host.
+struct Source<'i> {
+    ingress: &'i Ingress,
+    namespace: &'i str,
+    name: &'i str,
+    paths: BTreeMap<String, Vec<&'i HTTPIngressPath>>,
+    tls: BTreeMap<String, Option<&'i str>>,
+    denies: Option<Scope>,
+}
+
 /// What these Ingresses say together, by the keys of hosts.
 pub fn sites<'i>(ingresses: impl IntoIterator<Item = &'i Ingress>) -> BTreeMap<String, Site> {
-    let mut claims = BTreeMap::new();
-    oldest_first(ingresses).into_iter().for_each(|ingress| add(&mut claims, ingress));
-    let site = |host: &str, claim: &Claim<'_>| {
-        let fitting = || near_keys(host).into_iter().filter_map(|key| claims.get_key_value(key));
-        let own = || fitting().filter(|(_, other)| other.namespace == claim.namespace);
+    let sources: Vec<_> = ingresses.into_iter().filter(|one| one.spec.is_some()).map(Source::new).collect();
+    let mut claims = Vec::new();
+    for source in &sources {
+        let created = source.ingress.metadata.creation_timestamp.as_ref().map_or(0, |at| at.0.as_second());
+        let times = ClaimTimes::new(created, source.annotation(CLAIMED_AT));
+        claims.extend(source.paths.keys().map(|host| (times.since(host), source, host.as_str())));
+    }
+    claims.sort_by_key(|(since, source, _)| (*since, source.namespace, source.name));
+    let (mut owners, mut hosts) = (Owners::default(), BTreeMap::new());
+    for (since, source, host) in claims {
+        let share_with = source.annotation(SHARE_WITH).unwrap_or_default();
+        let claim = HostClaim { host, namespace: source.namespace, is_gateway: false, share_with };
+        if let Ok(tenant) = owners.claim(claim) {
+            let first = || Host { tenant, paths: Paths::new(since), ..Host::default() };
+            source.add_to(hosts.entry(key(host)).or_insert_with(first), host);
+        }
+    }
+    let site = |key: &str, host: &Host<'_>| {
+        let mut keys = near_keys(key).to_vec();
+        keys.dedup();
+        let own = || keys.iter().filter_map(|key| hosts.get(*key)).filter(|other| other.tenant == host.tenant);
         Site {
             protocol: None,
-            since: claim.paths.since,
-            has_tls: own().any(|(_, claim)| claim.has_tls),
-            secrets: fitting().flat_map(|(_, claim)| claim.secrets.clone()).collect(),
-            hosts: own().map(|(host, claim)| (host.clone(), claim.paths.clone())).collect(),
+            since: host.paths.since,
+            has_tls: own().any(|one| one.has_tls),
+            secrets: own().flat_map(|one| one.secrets.clone()).collect(),
+            hosts: [(key.to_owned(), host.paths.clone())].into(),
+            fallbacks: Fallbacks(own().skip(1).map(|one| one.paths.clone()).collect()),
             ..Site::default()
         }
     };
-    claims.iter().map(|(host, claim)| (host.clone(), site(host, claim))).collect()
+    hosts.iter().map(|(key, host)| ((*key).to_owned(), site(key, host))).collect()
 }
 
-fn add<'i>(claims: &mut BTreeMap<String, Claim<'i>>, ingress: &'i Ingress) {
-    let (Some(spec), meta) = (&ingress.spec, &ingress.metadata) else { return };
-    let namespace = meta.namespace.as_deref().unwrap_or_default();
-    let since = meta.creation_timestamp.as_ref().map_or(0, |at| at.0.as_second());
-    let choice = |when: Match, backend: &IngressBackend| {
-        let shares = vec![Share { weight: 1, target: Some(target(namespace, backend)?), ..Share::default() }];
-        let source = format!("Ingress {namespace}/{}", meta.name.as_deref().unwrap_or_default());
-        Some(Choice::new(when, Arc::new(Action { source, shares, terms: terms(ingress), ..Action::default() })))
-    };
-    let default = spec.default_backend.as_ref().and_then(|backend| choice(Match::default(), backend));
-    let with_tls = hosts::with_tls(ingress);
-    for host in hosts::of(ingress) {
-        let first = || Claim { namespace, paths: Paths::new(since), ..Claim::default() };
-        let claim = claims.entry(key(&host).to_owned()).or_insert_with(first);
-        if claim.namespace == namespace {
-            claim.has_tls |= with_tls.contains_key(&host);
-            claim.secrets.extend(with_tls.get(&host).copied().flatten().map(|name| format!("{namespace}/{name}")));
-            let paths = Arc::make_mut(&mut claim.paths);
-            paths.default = paths.default.take().or(default.clone());
+impl<'i> Source<'i> {
+    fn new(ingress: &'i Ingress) -> Source<'i> {
+        let mut paths: BTreeMap<_, Vec<_>> = hosts::of(ingress).into_iter().map(|host| (host, Vec::new())).collect();
+        for rule in ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten()) {
+            paths.entry(hosts::of_rule(rule)).or_default().extend(rule.http.iter().flat_map(|http| &http.paths));
+        }
+        let meta = &ingress.metadata;
+        let annotations = meta.annotations.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
+        Source {
+            ingress,
+            namespace: meta.namespace.as_deref().unwrap_or_default(),
+            name: meta.name.as_deref().unwrap_or_default(),
+            paths,
+            tls: hosts::with_tls(ingress),
+            denies: Restriction::find(annotations).map(|found| found.scope),
         }
     }
-    for rule in spec.rules.iter().flatten() {
-        let claim = claims.get_mut(key(&hosts::of_rule(rule))).filter(|claim| claim.namespace == namespace);
-        let Some(claim) = claim else { continue };
-        for path in rule.http.iter().flat_map(|http| &http.paths) {
+
+    fn annotation(&self, key: &str) -> Option<&'i str> {
+        self.ingress.metadata.annotations.as_ref()?.get(key).map(String::as_str)
+    }
+
+    fn add_to(&self, merged: &mut Host<'_>, host: &str) {
+        let (namespace, source) = (self.namespace, format!("Ingress {}/{}", self.namespace, self.name));
+        merged.has_tls |= self.tls.contains_key(host);
+        let secret = self.tls.get(host).copied().flatten().map(|name| format!("{namespace}/{name}"));
+        merged.secrets.extend(secret.filter(|new| merged.secrets.len() < SECRETS_MAX && !merged.secrets.contains(new)));
+        let (paths, own) = (Arc::make_mut(&mut merged.paths), self.paths.get(host).into_iter().flatten());
+        let default = self.ingress.spec.as_ref().and_then(|spec| spec.default_backend.as_ref());
+        if let Some(scope) = self.denies {
+            let denial = Choice::denial(source);
+            let closed = own.map(|path| DeniedPath::new(path.path.as_deref().unwrap_or("/"), &path.path_type));
+            let closed = closed.chain((scope == Scope::Hosts).then_some(DeniedPath::All));
+            paths.denied.extend(closed.map(|path| (path, denial.clone())));
+            if default.is_some() {
+                paths.default = Some(denial);
+            }
+            return;
+        }
+        let terms = terms(self.ingress);
+        let choice = |when: Match, backend: &IngressBackend| {
+            let shares = vec![Share { weight: 1, target: Some(target(namespace, backend)?), ..Share::default() }];
+            let action = Action { source: source.clone(), shares, terms: Terms::clone(&terms), ..Action::default() };
+            Some(Choice::new(when, Arc::new(action)))
+        };
+        paths.default = paths.default.take().or_else(|| choice(Match::default(), default?));
+        for path in own {
             // What is left to the implementation is a prefix too.
             let is_exact = path.path_type == "Exact";
             let when = Match { path: path.path.clone().unwrap_or_else(|| "/".into()), is_exact, ..Match::default() };
             if let Some(choice) = choice(when, &path.backend) {
-                Arc::make_mut(&mut claim.paths).add(choice);
+                paths.add(choice);
             }
         }
     }
@@ -133,7 +187,8 @@ mod tests {
         let (host, path) = url.split_at(url.find('/').unwrap());
         let request = http::Request::get(path).body(()).unwrap();
         let found = routes.site(ENTRY, host).and_then(|site| site.find(host, &request));
-        found.map_or("-".into(), |choice| choice.action.shares[0].target.clone().unwrap().service)
+        let service = |choice: &Choice| choice.action.shares[0].target.clone().unwrap().service;
+        found.map_or("-".into(), |choice| if choice.is_denied { "denied".into() } else { service(choice) })
     }
 
     const ENTRY: Entry = Entry { port: 80, transport: skiff_routing::Transport::Plain, has_ingresses: true };
@@ -274,5 +329,73 @@ mod tests {
             json!({"ingress.skiff.dev/body-mib-max": "much", "ingress.skiff.dev/answer-timeout-seconds": "0"}),
             (true, u64::MAX, 60),
         );
+    }
+
+    fn annotated(key: &str, value: &str, mut ingress: Ingress) -> Ingress {
+        ingress.metadata.annotations.get_or_insert_default().insert(key.into(), value.into());
+        ingress
+    }
+
+    fn with_secret(mut ingress: Ingress) -> Ingress {
+        ingress.spec.as_mut().unwrap().tls = serde_json::from_value(json!([{"secretName": "s"}])).unwrap();
+        ingress
+    }
+
+    #[test]
+    fn another_namespace_gets_neither_host_nor_certificate_without_consent() {
+        let check = |first: Ingress, expect: &str, secrets: &[&str]| {
+            let routes = served(&[with_secret(first), of("e", ingress(5, &["login.shop Prefix / login"], None))]);
+            assert_eq!(goes(&routes, "login.shop/"), expect);
+            assert_eq!(routes.site(ENTRY, "login.shop").unwrap().secrets, secrets);
+        };
+        let wildcard = |second| ingress(second, &["*.shop Prefix / shop"], None);
+        check(wildcard(1), "shop", &["d/s"]);
+        check(annotated(SHARE_WITH, "e", wildcard(1)), "login", &["d/s"]);
+        check(annotated(SHARE_WITH, "e", wildcard(9)), "login", &[]);
+        check(ingress(1, &[], Some("default")), "login", &[]);
+        // An old Ingress that was edited to name the host.
+        let edited = annotated(CLAIMED_AT, "login.shop=1767225609", ingress(1, &["login.shop Prefix / late"], None));
+        check(edited, "login", &[]);
+    }
+
+    #[test]
+    fn restricted_route_is_not_reached_through_another_rule() {
+        let check = |annotation: &str, rule: &str, denied: &[&str], open: &[&str]| {
+            let others = ingress(1, &["h Prefix / web", "h Prefix /admin/public web"], Some("web"));
+            let key = format!("nginx.ingress.kubernetes.io/{annotation}");
+            let routes = served(&[others, annotated(&key, "x", ingress(2, &[&format!("h {rule} admin")], None))]);
+            for (paths, expect) in [(denied, "denied"), (open, "web")] {
+                paths.iter().for_each(|path| assert_eq!(goes(&routes, &format!("h{path}")), expect, "{rule} {path}"));
+            }
+        };
+        let spellings = ["/admin", "/admin/x", "//admin", "/%61dmin", "/ADMIN", "/admin;x/y", "/admin%2fx"];
+        check("auth-url", "Prefix /admin", &spellings, &["/", "/administrator", "/admin/public/x"]);
+        check("auth-url", "Exact /admin", &["/admin", "/admin/"], &["/admin/x"]);
+        check("auth-url", "Prefix /", &["/", "/x"], &["/admin/public"]);
+        check("auth-url", "ImplementationSpecific /admin", &["/admin.php"], &["/"]);
+        check("auth-url", "ImplementationSpecific /admins?(/|$)(.*)", &spellings, &["/"]);
+        check("auth-url", "ImplementationSpecific /a|/b", &["/b"], &[]);
+        check("server-snippet", "Prefix /admin", &["/", "/admin/public"], &[]);
+        let default = annotated("konghq.com/plugins", "x", ingress(1, &[], Some("admin")));
+        assert_eq!(goes(&served(&[default]), "h/"), "denied");
+    }
+
+    #[test]
+    fn hosts_do_not_multiply_with_shared_paths() {
+        let mut seed = 29_u32;
+        for _ in 0..3 {
+            seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+            let (hosts, paths) = (1000 + (seed >> 21) as usize, 1000 + (seed & 1023) as usize);
+            let named = (0..hosts).map(|n| format!("h{n}.x Exact /own own"));
+            let shared = (0..paths).map(|n| format!("{} Exact /{n} shared", ["-", "*.x"][n % 2]));
+            let rules: Vec<_> = named.chain(shared).collect();
+            let all = [with_secret(ingress(1, &rules.iter().map(String::as_str).collect::<Vec<_>>(), None))];
+            let visited: usize = sites(&all).values().map(|site| site.actions().count()).sum();
+            assert_eq!(visited, hosts + paths);
+            assert_eq!(
+                ["h7.x/own", "h7.x/0", "h7.x/1"].map(|url| goes(&served(&all), url)),
+                ["own", "shared", "shared"]
+            );
+        }
     }
 }

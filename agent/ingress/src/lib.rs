@@ -6,8 +6,9 @@
 //!
 //! | module | is |
 //! |---|---|
-//! | `hosts` | what an Ingress says of hosts, and whose claim to one counts. Pure |
+//! | `hosts` | the hosts of an Ingress. Pure |
 //! | `site`, `ingresses` | which rule of one owner a request is for, and Ingresses as such rules. Pure |
+//! | `denied` | paths that are closed because their access restriction is not enforced. Pure |
 //! | [`routes`] | which site a client has come to, by port and host. Pure |
 //! | `asked` | the host and the path that a request is for. Pure |
 //! | `filters`, `cors` | what a rule makes of a request and its answer |
@@ -20,6 +21,7 @@
 //! | `mirror`, `tee` | copies of requests, and of their bodies |
 //! | `proxy` | one request, from its head to its answer |
 //! | `gate`, `visits` | what a client may hold: places, and time without a request |
+//! | `quota`, `tunnel` | each namespace's share of connections, and upgraded connections |
 //! | `relayed` | who a client is that comes through a load balancer |
 //! | `tls`, `connection` | one client: spoken to, or joined to a pod |
 //! | `udp`, `flows` | datagrams, and which pod those of a client go to |
@@ -34,6 +36,7 @@ pub mod certificates;
 mod connection;
 mod connector;
 mod cors;
+mod denied;
 mod filters;
 mod flows;
 mod gate;
@@ -44,6 +47,7 @@ mod listen;
 mod mirror;
 mod pool;
 mod proxy;
+mod quota;
 mod relayed;
 pub mod routes;
 mod site;
@@ -52,6 +56,7 @@ pub mod table;
 mod tee;
 mod tls;
 mod trust;
+mod tunnel;
 mod udp;
 mod upload;
 mod visits;

@@ -20,6 +20,7 @@ use crate::gate::{Bounds, Gate, Guest};
 use crate::mirror::Mirrors;
 use crate::pool::Pool;
 use crate::proxy::Proxy;
+use crate::quota::Quota;
 use crate::relayed::{self, Relays};
 use crate::routes::Entry;
 use crate::site::Site;
@@ -85,7 +86,10 @@ impl Server {
     ) -> Server {
         let (pool, https_port, draining) = (Pool::default(), ports.https, watch::Sender::new(false));
         let (mirrors, flows) = (Mirrors::default(), Flows::new(bounds.flows));
-        let proxy = Arc::new(Proxy { table, pool, mirrors, https_port, answered: Default::default(), draining });
+        let (quota, upgrade_idle_timeout) = (Quota::new(bounds.connections), bounds.upgrade_idle_timeout);
+        let answered = Default::default();
+        let proxy =
+            Arc::new(Proxy { table, pool, mirrors, quota, upgrade_idle_timeout, https_port, answered, draining });
         let gate = Gate::new(&bounds);
         let ground = Arc::new(Ground { proxy: proxy.clone(), gate: gate.clone(), flows, relays, bounds, sockets });
         let (told, listening) = watch::channel(Listening::default());

@@ -20,8 +20,10 @@ use crate::filters;
 use crate::headers::{self, Origin};
 use crate::mirror::{self, Mirrors};
 use crate::pool::{Busy, Failure, Pod, Pool, Security, TRIES};
+use crate::quota::{Charge, Quota};
 use crate::site::{Choice, Site};
 use crate::table::{Backend, Speaks, Table};
+use crate::tunnel;
 use crate::upload::{Progress, Upload, with_head_of};
 
 /// What all requests share.
@@ -29,6 +31,8 @@ pub struct Proxy {
     pub table: watch::Receiver<Arc<Table>>,
     pub pool: Pool,
     pub mirrors: Mirrors,
+    pub quota: Quota,
+    pub upgrade_idle_timeout: Duration,
     /// Where clients are sent who should speak TLS; None where it is not served.
     pub https_port: Option<u16>,
     /// Answers by the first digit of their status.
@@ -128,6 +132,14 @@ impl Proxy {
             return Err(Refusal::new(StatusCode::MISDIRECTED_REQUEST, "this host needs a connection of its own"));
         }
         let choice = site.find(&asked.host, request).ok_or_else(unknown)?;
+        if choice.is_denied {
+            let words = "this route has an access restriction that is not enforced here; see the events of its Ingress";
+            return Err(Refusal::new(StatusCode::FORBIDDEN, words));
+        }
+        if !self.quota.admit(&origin.charge, &choice.action.source) {
+            let words = "this route's namespace has too many connections on this node; try again later";
+            return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, words));
+        }
         let is_exposed = site.has_tls && choice.action.terms.to_https && origin.entry.transport == Transport::Plain;
         if is_exposed && self.https_port.is_some() {
             let to = Redirect {
@@ -202,6 +214,7 @@ impl Proxy {
             sent = self.send(request, &progress, to, terms) => sent?,
             Some(limit) = async { deadline.as_mut()?.await; terms.whole_timeout } => return Err(too_slow(limit)),
         };
+        let client = client.map(|client| (client, origin.charge.clone(), self.upgrade_idle_timeout));
         Ok(answer(response, busy, client, deadline))
     }
 
@@ -303,24 +316,23 @@ fn rewritten(course: &Course<'_>, asked: &Asked, headers: &mut http::HeaderMap) 
 fn answer(
     mut response: Response<Incoming>,
     busy: Busy,
-    client: Option<OnUpgrade>,
+    client: Option<(OnUpgrade, Charge, Duration)>,
     deadline: Option<Pin<Box<tokio::time::Sleep>>>,
 ) -> Response<Answer> {
     let protocol =
         headers::upgrade(response.headers()).filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS);
     headers::to_client(response.headers_mut());
     *response.version_mut() = Version::default();
-    let Some((protocol, client)) = protocol.zip(client) else {
+    let Some((protocol, (client, charge, idle_timeout))) = protocol.zip(client) else {
         return response.map(|body| Answer::Streamed { body, deadline, _busy: busy, _visit: None });
     };
     headers::go_on_in(response.headers_mut(), protocol);
     let pod = hyper::upgrade::on(&mut response);
     tokio::spawn(async move {
         if let Ok((client, pod)) = tokio::try_join!(client, pod) {
-            // One side went away: the other hears it by the end of its own connection.
-            let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(pod)).await;
+            tunnel::run(TokioIo::new(client), TokioIo::new(pod), idle_timeout).await;
         }
-        drop(busy);
+        drop((busy, charge));
     });
     response.map(|_| Answer::Own(None))
 }

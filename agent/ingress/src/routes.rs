@@ -72,8 +72,10 @@ impl Routes {
             let site = self.listeners.get_mut(&socket).and_then(|(_, sites)| sites.get_mut(key(&at.listener_host)));
             let Some(site) = site else { continue };
             for host in &at.hosts {
-                let paths = site.hosts.entry(key(host).to_owned()).or_insert_with(|| Paths::new(route.since));
-                choices.iter().for_each(|choice| Arc::make_mut(paths).add(choice.clone()));
+                let since = at.claimed_at.get(host).copied().unwrap_or(route.since);
+                let paths = Arc::make_mut(site.hosts.entry(key(host).to_owned()).or_insert_with(|| Paths::new(since)));
+                paths.since = paths.since.min(since);
+                choices.iter().for_each(|choice| paths.add(choice.clone()));
             }
         }
     }
@@ -145,8 +147,12 @@ mod tests {
     }
 
     fn route(name: &str, since: i64, [listener, host]: [&str; 2], when: Match) -> Part {
-        let attachments =
-            vec![Attachment { port: 80, listener_host: listener.into(), hosts: vec![host.into()], is_udp: false }];
+        let attachments = vec![Attachment {
+            port: 80,
+            listener_host: listener.into(),
+            hosts: vec![host.into()],
+            ..Attachment::default()
+        }];
         let action = Action { source: name.into(), ..Action::default() };
         Part::Route(Route { since, attachments, rules: vec![Rule { matches: vec![when], action }] })
     }
@@ -242,5 +248,16 @@ mod tests {
         both("a.x", ("", 1), ("a.x", 2), "G");
         both("", ("", 9), ("a.x", 9), "G");
         both("", ("", 1), ("b.x", 1), "Ingress /");
+    }
+
+    #[test]
+    fn editing_an_old_route_does_not_take_the_host_of_an_ingress() {
+        let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
+        let ingress = json!({"metadata": {"creationTimestamp": "1970-01-01T00:00:05Z"},
+            "spec": {"rules": [{"host": "a.x"}], "defaultBackend": backend}});
+        let Part::Route(mut edited) = route("G", 1, ["", "a.x"], Match::default()) else { unreachable!() };
+        edited.attachments[0].claimed_at.insert("a.x".into(), 9);
+        let routes = Routes::new([&serde_json::from_value(ingress).unwrap()], &[listener("", 1), Part::Route(edited)]);
+        check(&routes, "GET a.x /", "Ingress /");
     }
 }

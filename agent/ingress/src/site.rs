@@ -12,6 +12,7 @@ use http::Request;
 use percent_encoding::percent_decode_str;
 use skiff_routing::{Action, Match, Pair, Pattern, Protocol, Subject};
 
+use crate::denied::{DeniedPath, normalize};
 use crate::hosts::keys;
 
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -29,6 +30,18 @@ pub struct Site {
     pub addresses: Vec<IpAddr>,
     /// By the keys of hosts.
     pub hosts: BTreeMap<String, Arc<Paths>>,
+    pub fallbacks: Fallbacks,
+}
+
+/// For a host of Ingresses, the same tenant's wildcard and hostless rules.
+#[derive(Debug, Clone, Default)]
+pub struct Fallbacks(pub Vec<Arc<Paths>>);
+
+/// Each is another site's own `hosts` entry and is compared there. Comparing it for every host would cost hosts times paths.
+impl PartialEq for Fallbacks {
+    fn eq(&self, other: &Fallbacks) -> bool {
+        self.0.iter().map(|paths| paths.since).eq(other.0.iter().map(|paths| paths.since))
+    }
 }
 
 /// The rules of one host.
@@ -41,6 +54,7 @@ pub struct Paths {
     below: BTreeMap<Arc<str>, Vec<Arc<Choice>>>,
     /// For what no path of any host fits.
     pub default: Option<Arc<Choice>>,
+    pub denied: Vec<(DeniedPath, Arc<Choice>)>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -49,12 +63,19 @@ pub struct Choice {
     pub path: Arc<str>,
     when: Match,
     pub action: Arc<Action>,
+    /// The request gets 403.
+    pub is_denied: bool,
 }
 
 impl Choice {
     pub fn new(when: Match, action: Arc<Action>) -> Arc<Choice> {
         let path = when.path.strip_suffix('/').filter(|_| !when.is_exact).unwrap_or(&when.path).into();
-        Arc::new(Choice { path, when, action })
+        Arc::new(Choice { path, when, action, is_denied: false })
+    }
+
+    pub fn denial(source: String) -> Arc<Choice> {
+        let action = Arc::new(Action { source, ..Action::default() });
+        Arc::new(Choice { path: "".into(), when: Match::default(), action, is_denied: true })
     }
 
     fn count(&self, is_meant: impl Fn(&Subject) -> bool) -> usize {
@@ -119,7 +140,12 @@ impl Paths {
         let above = std::iter::successors(Some(path), |path| Some(path.rsplit_once('/')?.0));
         let rivals = self.exact.get(path).into_iter().chain([&self.patterned]);
         let rivals = rivals.chain(above.filter_map(|path| self.below.get(path)));
-        rivals.flatten().find(|choice| choice.fits(request))
+        let found = rivals.flatten().find(|choice| choice.fits(request));
+        if self.denied.is_empty() {
+            return found;
+        }
+        let (path, served) = (normalize(path), found.map(|choice| normalize(&choice.path)).unwrap_or_default());
+        self.denied.iter().find(|(denied, _)| denied.denies(&path, &served)).map(|(_, denial)| denial).or(found)
     }
 
     pub fn choices(&self) -> impl Iterator<Item = &Arc<Choice>> {
@@ -143,7 +169,7 @@ impl Site {
 
     /// `host` is in lower case and without a port.
     pub fn find<B>(&self, host: &str, request: &Request<B>) -> Option<&Arc<Choice>> {
-        let mut hosts = keys(host).filter_map(|key| self.hosts.get(key));
+        let mut hosts = keys(host).filter_map(|key| self.hosts.get(key)).chain(&self.fallbacks.0);
         hosts.clone().find_map(|paths| paths.find(request)).or_else(|| hosts.find_map(|paths| paths.default.as_ref()))
     }
 

@@ -359,3 +359,59 @@ async fn the_time_of_a_route_is_for_the_whole_answer() {
     assert!(world.ask(GET, "").await.starts_with("HTTP/1.1 504"));
     assert!(end(&mut client).await.ends_with(b"ahoy"));
 }
+
+/// Requests an upgrade for a host: the connection and the status code.
+async fn upgrade(world: &World, host: &str) -> (TcpStream, String) {
+    let mut stream = TcpStream::connect(("127.0.0.1", world.port)).await.unwrap();
+    let request = format!("GET / HTTP/1.1\r\nhost: {host}\r\nconnection: upgrade\r\nupgrade: x\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let status = soon(head(&mut stream)).await.unwrap()[9..12].to_owned();
+    (stream, status)
+}
+
+#[tokio::test]
+async fn upgrades_of_one_namespace_leave_connections_for_others() {
+    let (at, _) = pod(Pod::Upgrades).await;
+    let world = bounded(&[at], Speaks::Http1, json!({}), Bounds { connections: 8, ..Bounds::default() }).await;
+    world.table.send_modify(|table| {
+        let ingresses = ["d", "e"].map(|namespace| -> Ingress {
+            let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
+            let spec = json!({"rules": [{"host": namespace}], "defaultBackend": backend});
+            serde_json::from_value(json!({"metadata": {"namespace": namespace}, "spec": spec})).unwrap()
+        });
+        let (table, routes) = (Arc::make_mut(table), Arc::new(Routes::new(&ingresses, [])));
+        for target in routes.targets() {
+            table.set_backend(target, Some(Backend { endpoints: vec![at], speaks: Speaks::Http1 }));
+        }
+        table.routes = routes;
+    });
+    let mut open = Vec::new();
+    for _ in 0..10 {
+        open.push(upgrade(&world, "d").await);
+    }
+    assert_eq!(open.iter().map(|(_, status)| &**status).collect::<Vec<_>>(), [&["101"; 6][..], &["503"; 4]].concat());
+    assert_eq!(upgrade(&world, "e").await.1, "101");
+    drop(open);
+    soon(async { while upgrade(&world, "d").await.1 != "101" {} }).await;
+}
+
+#[tokio::test]
+async fn idle_upgraded_connection_is_closed() {
+    let (at, _) = pod(Pod::Upgrades).await;
+    let bounds = Bounds { upgrade_idle_timeout: Duration::from_millis(300), ..Bounds::default() };
+    let world = bounded(&[at], Speaks::Http1, json!({}), bounds).await;
+    let (mut stream, status) = upgrade(&world, "a.example").await;
+    assert_eq!((&*status, end(&mut stream).await.len()), ("101", 0));
+}
+
+#[tokio::test]
+async fn unenforced_restriction_denies_the_route() {
+    let (at, connections) = pod(Pod::Keeps).await;
+    let world = world(&[at], Speaks::Http1, json!({})).await;
+    let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
+    let metadata = json!({"namespace": "d", "annotations": {"nginx.ingress.kubernetes.io/auth-type": "basic"}});
+    let ingress = serde_json::from_value(json!({"metadata": metadata, "spec": {"defaultBackend": backend}})).unwrap();
+    world.table.send_modify(|table| Arc::make_mut(table).routes = Arc::new(Routes::new([&ingress], [])));
+    assert!(world.ask(GET, "").await.starts_with("HTTP/1.1 403"));
+    assert_eq!(connections.load(Ordering::SeqCst), 0);
+}

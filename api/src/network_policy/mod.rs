@@ -4,7 +4,10 @@
 //! and, in [`trace`], which rule decides about a connection.
 //! Source: Kubernetes documentation, "Network Policies", and the API reference of NetworkPolicy v1.
 
+mod size;
 pub mod trace;
+
+pub use size::Size;
 
 use crate::meta;
 use crate::selector::LabelSelector;
@@ -25,6 +28,8 @@ pub struct NetworkPolicy {
     pub ingress: Option<Vec<Rule>>,
     /// Where they may go; None as above.
     pub egress: Option<Vec<Rule>>,
+    /// The cost of the rules as they were written. Over [`Size::POLICY_MAX`] the lists above are empty: the policy isolates its pods and allows nothing.
+    pub size: Size,
 }
 
 /// Connections with one of these peers, to one of these ports.
@@ -94,11 +99,22 @@ impl NetworkPolicy {
                 rules.map(|rule| Rule { peers: read_peers(namespace, rule, peers), ports: read_ports(rule) }).collect()
             })
         };
-        NetworkPolicy {
-            pods: spec.get("podSelector").map_or_else(LabelSelector::everything, selector),
-            ingress: rules("ingress", "from"),
-            egress: rules("egress", "to"),
+        let (mut ingress, mut egress): (Option<Vec<Rule>>, _) = (rules("ingress", "from"), rules("egress", "to"));
+        let sizes = ingress.iter().flatten().map(|rule| Size::of(rule, false));
+        let size: Size = sizes.chain(egress.iter().flatten().map(|rule| Size::of(rule, true))).sum();
+        if size.exceeds(Size::POLICY_MAX) {
+            ingress.iter_mut().chain(&mut egress).for_each(Vec::clear);
         }
+        let pods = spec.get("podSelector").map_or_else(LabelSelector::everything, selector);
+        NetworkPolicy { pods, ingress, egress, size }
+    }
+
+    /// Why the policy is too large to enforce, and what to do about it.
+    pub fn excess(&self) -> Option<String> {
+        let (size, limit) = (self.size, Size::POLICY_MAX);
+        size.exceeds(limit).then(|| {
+            format!("the policy needs {size} in nftables, over the limit of {limit}; use fewer selectors and named ports per rule, or port ranges")
+        })
     }
 
     /// Whether it isolates a pod of its namespace with these labels. Pods in their node's own network are isolated by none.

@@ -34,6 +34,8 @@ pub struct Config {
     pub second_service_cidr: Option<Cidr>,
     /// Ports for NodePort Services, both ends included.
     pub node_port_range: (u16, u16),
+    /// The addresses of `--load-balancer-pool`, which Services cannot name as `externalIPs`.
+    pub balancer_pool: Vec<IpAddr>,
     /// Whether requests without credentials are let in as `system:anonymous` (who may only see health and version).
     pub anonymous: bool,
     /// Signs and checks service account tokens.
@@ -132,6 +134,7 @@ impl Config {
             authorizers: AuthorizerOptions::default(),
             admission: AdmissionOptions::default(),
             audit: None,
+            balancer_pool: Vec::new(),
             service_cidr: Cidr { base: IpAddr::from([10, 43, 0, 0]), bits: 16 },
             node_port_range: (30000, 32767),
             anonymous: true,

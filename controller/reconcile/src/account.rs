@@ -44,7 +44,7 @@ pub fn account(controller: &str, action: &Action) -> &'static str {
         ("fencing", _) => "statefulset-controller",
         ("balancers", _) => "service-controller",
         // Upstream has none: who serves Ingresses there comes from elsewhere.
-        ("ingresses" | "gateways", _) => "ingress-controller",
+        ("ingresses" | "gateways" | "networkpolicies", _) => "ingress-controller",
         ("pods" | "finishedpods", _) => "pod-garbage-collector",
         ("namespaces", _) => "namespace-controller",
         ("accounts", "configmaps") => "root-ca-cert-publisher",

@@ -82,6 +82,12 @@ pub struct EventNote {
 }
 
 impl EventNote {
+    /// A warning about an object.
+    pub(crate) fn warning(object: &Identity, kind: &'static str, reason: &'static str, message: String) -> EventNote {
+        let (resource, key, uid) = ((*object.resource).clone(), (*object.key).clone(), object.uid.clone());
+        EventNote { resource, kind: kind.into(), key, uid, warning: true, reason, message }
+    }
+
     /// The name of the event that stands for these words about this object.
     pub fn standing_name(&self) -> String {
         let mut hasher = std::hash::DefaultHasher::new();

@@ -29,6 +29,7 @@ pub const CONTROLLERS: &[&dyn Controller] = &[
     &outside::Balancers,
     &outside::Ingresses,
     &outside::Gateways,
+    &crate::network_policies::NetworkPolicies,
     &podgc::OrphanedPods,
     &podgc::FinishedPods,
     &garbage::Garbage,

@@ -55,6 +55,7 @@ pub mod failover;
 mod garbage;
 mod job;
 mod namespaces;
+mod network_policies;
 mod nodes;
 mod order;
 mod outside;

@@ -62,6 +62,7 @@ pub fn all(local: &Local) -> anyhow::Result<()> {
     let addresses: Vec<_> = outside.nodes.iter().map(ToString::to_string).collect();
     kubectl.will_say("get ingress main", &["skiff", &addresses.join(","), "web.example"])?;
     routes(&outside)?;
+    guards(&kubectl, &outside)?;
     another_protocol(&outside)?;
     certificates(&kubectl, &outside, &ingress)?;
     closed_node(&kubectl, &outside)?;
@@ -92,6 +93,24 @@ fn routes(outside: &Outside) -> anyhow::Result<()> {
         outside.ask(node, "http://web.example/echo", &["--http2-prior-knowledge", "-w", " by %{http_version}"])?;
     ensure!(said.contains("GET /echo HTTP/1.1") && said.contains(" by 2"), "{said}");
     Ok(())
+}
+
+/// An unenforced restriction closes its path, and another namespace gets no host under the wildcard.
+fn guards(kubectl: &Kubectl<'_>, outside: &Outside) -> anyhow::Result<()> {
+    let ingress = |host: &str, annotations: Value| {
+        let rules = [rule(host, &[("/admin", backend("web", json!({"number": 80})))])];
+        let metadata = json!({"name": "guarded", "annotations": annotations});
+        json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": metadata, "spec": {"rules": rules}})
+    };
+    apply(kubectl, &ingress("web.example", json!({"nginx.ingress.kubernetes.io/auth-type": "basic"})))?;
+    outside.will_hear("http://web.example/admin", &["-w", "%{http_code}"], "403")?;
+    kubectl.will_say("get events", &["RestrictionNotEnforced"])?;
+    let other = Kubectl::newest(kubectl.local, "kube-public")?;
+    apply(&other, &ingress("a.wild.example", json!({})))?;
+    other.will_say("get events", &["HostTaken"])?;
+    outside.will_hear("http://a.wild.example/admin", &[], "GET /admin HTTP/1.1")?;
+    other.run("delete ingress guarded")?;
+    kubectl.run("delete ingress guarded").map(drop)
 }
 
 /// What both sides say after they have agreed on another protocol goes through as it is.

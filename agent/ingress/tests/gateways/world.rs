@@ -50,6 +50,7 @@ impl Told {
 
     fn table(&self, before: &Table) -> Table {
         let attachments = self.listeners.iter().map(|one| Attachment {
+            claimed_at: Default::default(),
             port: 0,
             is_udp: one.socket().is_udp,
             listener_host: one.host.clone(),

@@ -6,8 +6,10 @@
 mod certificates;
 mod classes;
 mod grants;
+mod host_claims;
 mod limits;
 mod namespace;
+mod networking;
 pub mod node;
 mod optional;
 mod pod;
@@ -96,7 +98,7 @@ impl Admission<'_> {
             }
             webhook::mutate(self, object, &mut rounds).await?;
         }
-        Ok(())
+        host_claims::stamp(self, object).await
     }
 
     /// Asks about what is not stored under the kind of the call: a deletion (null), a Binding, an Eviction, the options of a stream.
@@ -151,6 +153,7 @@ impl Admission<'_> {
         optional::check(self, object)?;
         classes::one_default_priority(self, object).await?;
         classes::growth(self, object).await?;
+        networking::check(self, object).await?;
         certificates::check(self, object).await?;
         grants::refuse_escalation(self, object).await?;
         policy::validate(self, object).await

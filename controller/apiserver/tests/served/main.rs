@@ -15,6 +15,7 @@ mod fairness;
 mod identities;
 mod kinds;
 mod lists;
+mod networking;
 mod nodes;
 mod plugins;
 mod policies;

@@ -121,4 +121,18 @@ mod tests {
         assert_eq!(of_gateways(&[("a", "tls")]), []);
         assert_eq!(of_gateways(&[]), change("n2", &reads, &none));
     }
+
+    #[test]
+    fn agents_get_no_backend_of_a_restricted_ingress() {
+        let (mut view, group, key) = (View::default(), "networking.k8s.io", Key::new("a", "web"));
+        let class = json!({"metadata": {}, "spec": {"controller": ingress::CONTROLLER}});
+        put(&mut view, group, "ingressclasses", &Key::new("", "c"), Some(class));
+        for (annotation, expect) in [("konghq.com/strip-path", true), ("konghq.com/plugins", false)] {
+            let spec = json!({"ingressClassName": "c", "defaultBackend": {"service": {"name": "admin"}}});
+            let metadata = json!({"uid": "u", "annotations": {annotation: "x"}});
+            put(&mut view, group, "ingresses", &key, Some(json!({"metadata": metadata, "spec": spec})));
+            let sent = Ingresses::default().look_at_ingress(&view, &key).0.unwrap();
+            assert_eq!(String::from_utf8_lossy(&sent.json).contains("admin"), expect);
+        }
+    }
 }

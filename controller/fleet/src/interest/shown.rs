@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use skiff_api::reads::{self, Reads};
 use skiff_proto::fleet::Object;
 use skiff_proto::news::Encoded;
+use skiff_routing::restrictions::Restriction;
 use skiff_view::{Identity, Key, without};
 use std::sync::Arc;
 
@@ -64,13 +65,20 @@ pub fn neighbour(identity: &Identity, node: &Node) -> Option<Arc<Encoded>> {
 
 /// Of an Ingress what is served by: its status changes with the nodes, and is no news to them.
 pub fn ingress(identity: &Identity, ingress: &Ingress) -> Arc<Encoded> {
-    let meta = &ingress.metadata;
+    let (meta, mut spec) = (&ingress.metadata, ingress.spec.clone());
+    let annotations = meta.annotations.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
+    if let Some(spec) = spec.as_mut().filter(|_| Restriction::find(annotations).is_some()) {
+        // Older agents do not deny these routes. Without a Service they respond with 503.
+        let paths = spec.rules.iter_mut().flatten().flat_map(|rule| &mut rule.http).flat_map(|http| &mut http.paths);
+        let backends = paths.map(|path| &mut path.backend).chain(&mut spec.default_backend);
+        backends.flat_map(|backend| &mut backend.service).for_each(|service| service.name.clear());
+    }
     let part = json!({
         "metadata": {
             "name": identity.key.name, "namespace": identity.key.namespace,
             "creationTimestamp": meta.creation_timestamp, "annotations": meta.annotations,
         },
-        "spec": ingress.spec,
+        "spec": spec,
     });
     shown("ingresses", identity, part.to_string().into())
 }

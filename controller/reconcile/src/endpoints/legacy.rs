@@ -1,7 +1,7 @@
 //! The older Endpoints, which hold all of a Service's addresses in one object.
 
 use super::chosen::{Chosen, Ports, changed_at, families, hostname, made_at, ports_of, reference};
-use super::{LEGACY_MANAGED_BY, legacy, set_trigger};
+use super::{HEADLESS, LEGACY_MANAGED_BY, legacy, set_trigger};
 use crate::action::{Action, Context, Plan, value};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -56,6 +56,9 @@ pub(super) fn legacy_for(c: &Context<'_>, key: &Key, service: &Service, chosen: 
     let subsets = subsets_for(service, chosen);
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(LEGACY_MANAGED_BY.into(), "endpoint-controller".into());
+    if service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None") {
+        labels.insert(HEADLESS.into(), String::new());
+    }
     let is_known = |one: &Chosen| old.as_ref().is_some_and(|old| is_listed(old, one));
     let news = chosen.iter().filter(|one| !one.terminating && !is_known(one));
     let is_new = old.is_none().then(|| made_at(service)).flatten();

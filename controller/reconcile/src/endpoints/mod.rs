@@ -2,6 +2,7 @@
 
 mod chosen;
 mod legacy;
+mod limits;
 mod mirror;
 mod slices;
 #[cfg(test)]
@@ -89,6 +90,7 @@ impl Controller for EndpointsOfServices {
             return plan;
         };
         let spec = service.spec.clone().unwrap_or_default();
+        plan.actions.extend(limits::event(c.view, key, &spec));
         let has_selector = spec.selector.as_ref().is_some_and(|s| !s.is_empty());
         if !has_selector || spec.type_.as_deref() == Some("ExternalName") {
             return plan;
@@ -103,6 +105,7 @@ impl Controller for EndpointsOfServices {
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const MANAGER: &str = "endpointslice-controller.k8s.io";
+const HEADLESS: &str = "service.kubernetes.io/headless";
 const LEGACY_MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 /// When what led to the last change happened: those who measure how long rules take to follow read it.
 const TRIGGER: &str = "endpoints.kubernetes.io/last-change-trigger-time";

@@ -1,7 +1,7 @@
 //! EndpointSlices: pods with equal ports, a hundred to a slice.
 
 use super::chosen::{Chosen, Ports, changed_at, families, hostname, made_at, ports_of, reference};
-use super::{MANAGED_BY, MANAGER, SERVICE_LABEL, delete, set_trigger, slices};
+use super::{HEADLESS, MANAGED_BY, MANAGER, SERVICE_LABEL, delete, set_trigger, slices};
 use crate::action::{Action, Plan, value};
 use crate::owned::owner_reference;
 use jiff::Timestamp;
@@ -79,7 +79,7 @@ pub(super) fn slices_for(service: &Service, chosen: &[Chosen], existing: &[Endpo
     labels.insert(SERVICE_LABEL.into(), service.metadata.name.clone().unwrap_or_default());
     labels.insert(MANAGED_BY.into(), MANAGER.into());
     if service.spec.as_ref().and_then(|s| s.cluster_ip.as_deref()) == Some("None") {
-        labels.insert("service.kubernetes.io/headless".into(), String::new());
+        labels.insert(HEADLESS.into(), String::new());
     }
     let known: Vec<&Endpoint> = existing.iter().flat_map(|s| s.endpoints.iter().flatten()).collect();
     let news = chosen.iter().filter(|one| !known.contains(&&endpoint(service, one, families[0])));

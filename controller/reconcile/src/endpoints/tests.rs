@@ -236,3 +236,28 @@ fn whatever_a_plan_rests_on_wakes_it() {
     assert_eq!(told(object("v1", "Endpoints", "web", json!({}))), "d/web");
     assert_eq!(told(object("v1", "Secret", "web", json!({}))), "(it does not read that)");
 }
+
+#[test]
+fn endpoints_of_a_headless_service_are_labelled() {
+    let plan = World::of([service(json!({"spec": {"clusterIP": "None"}}))]).plan(&EndpointsOfServices, "d/web");
+    let is_labelled = |action: &Action| matches!(action, Action::Create { object, .. } if object["metadata"]["labels"][HEADLESS] == "");
+    assert_eq!(plan.actions.iter().map(is_labelled).collect::<Vec<_>>(), [true, true]);
+}
+
+#[test]
+fn service_over_a_limit_gets_an_event() {
+    let check = |ports: u16, ips: usize, endpoints: usize, expect: bool| {
+        let ports: Vec<_> = (1..=ports).map(|n| json!({"name": format!("p{n}"), "port": n})).collect();
+        let slice = json!({"metadata": {"labels": {SERVICE_LABEL: "web"}}, "addressType": "IPv4", "ports": ports,
+            "endpoints": vec![json!({"addresses": ["10.42.0.2"]}); endpoints]});
+        let spec = json!({"selector": null, "ports": ports, "externalIPs": vec!["192.0.2.1"; ips]});
+        let world =
+            World::of([service(json!({"spec": spec})), object("discovery.k8s.io/v1", "EndpointSlice", "s", slice)]);
+        assert_eq!(world.lines(&world.plan(&EndpointsOfServices, "d/web")).concat().contains("TooLarge"), expect);
+    };
+    check(200, 81, 500, false);
+    check(200, 82, 1, true);
+    check(200, 0, 501, true);
+    check(600, 0, 16, false);
+    check(600, 0, 17, true);
+}

@@ -3,8 +3,8 @@
 //! Source of the rules: Kubernetes documentation, "Service" ("type: LoadBalancer"), and "Create an External Load Balancer".
 
 use super::ports::{given, grants, has_its_ports, is_balanced, ports};
-use super::{addresses, gateway, is_local, nodes_with_pods, open_nodes, pools, warning};
-use crate::action::{Action, Context, Plan, value};
+use super::{addresses, external_ips, gateway, is_local, nodes_with_pods, open_nodes, pools};
+use crate::action::{Action, Context, EventNote, Plan, value};
 use crate::{Controller, Reads};
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Node, Service};
 use skiff_api::ingress;
@@ -14,6 +14,8 @@ use std::sync::Arc;
 pub(crate) struct Balancers;
 
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+/// Nodes times ports in a status, which must stay small enough to store. Further nodes are not listed.
+const STATUS_ENTRIES_MAX: usize = 16_384;
 
 /// Ports are one stock, so all are planned for under one key.
 fn all_ports() -> Key {
@@ -68,6 +70,8 @@ impl Controller for Balancers {
             return plan;
         }
         pools::plan(c, &mut plan);
+        plan.actions.extend(c.view.services.values().filter_map(|service| release(service)));
+        plan.actions.extend(external_ips::events(c.view));
         if !c.view.services.values().any(|service| is_balanced(service)) {
             return plan;
         }
@@ -82,7 +86,7 @@ impl Controller for Balancers {
                 Err(taken) => {
                     let identity = c.view.identity_at(&Resource::new("", "v1", "services"), key);
                     let message = format!("{taken}; the Service waits until it is free, or has another port");
-                    let note = identity.map(|identity| warning(identity, "Service", "PortTaken", message));
+                    let note = identity.map(|identity| EventNote::warning(identity, "Service", "PortTaken", message));
                     plan.actions.extend(note.and_then(|note| note.once(c.view)));
                     Vec::new()
                 }
@@ -90,15 +94,28 @@ impl Controller for Balancers {
             // Whoever else gives addresses to Services without a class was here first: our entries have ports.
             let is_anothers = given(service).iter().any(|place| place.ports.is_none());
             if given(service) != wanted && !is_anothers {
-                let mut changed = (**service).clone();
-                let ingress = Some(wanted).filter(|wanted| !wanted.is_empty());
-                changed.status.get_or_insert_default().load_balancer = Some(LoadBalancerStatus { ingress });
-                let resource = Resource::new("", "v1", "services");
-                plan.push(Action::Update { resource, object: value(&changed), subresource: Some("status") });
+                plan.push(set_status(service, wanted));
             }
         }
         plan
     }
+}
+
+fn set_status(service: &Service, places: Vec<LoadBalancerIngress>) -> Action {
+    let (mut changed, ingress) = (service.clone(), Some(places).filter(|places| !places.is_empty()));
+    changed.status.get_or_insert_default().load_balancer = Some(LoadBalancerStatus { ingress });
+    Action::Update {
+        resource: Resource::new("", "v1", "services"),
+        object: value(&changed),
+        subresource: Some("status"),
+    }
+}
+
+/// Clears the status of a Service that a finalizer holds: its ports are free for others, and nodes go by the status.
+fn release(service: &Service) -> Option<Action> {
+    let has_class = service.spec.as_ref().is_some_and(|spec| spec.load_balancer_class.is_some());
+    let is_ours = !has_class && !given(service).is_empty() && given(service).iter().all(|place| place.ports.is_some());
+    (is_ours && service.metadata.deletion_timestamp.is_some()).then(|| set_status(service, Vec::new()))
 }
 
 /// Where a Service is reached: at every node, or, where clients' addresses are to be seen, at those that have a pod of it.
@@ -117,7 +134,7 @@ fn places(view: &View, key: &Key, service: &Service, nodes: &[(String, &Arc<Node
         ip_mode: Some("VIP".into()),
         ports: Some(ports(service)),
     };
-    fitting.map(place).collect()
+    fitting.take((STATUS_ENTRIES_MAX / ports(service).len().max(1)).max(1)).map(place).collect()
 }
 
 /// Where a Service was reached last, but for nodes that are gone, or are to take no traffic by now.

@@ -1,8 +1,10 @@
 //! Who names which host, and since when: Ingresses and Gateways may name the same, and a certificate is for one namespace only.
 
 use super::gateway::{Gateway, Route};
-use super::ingresses;
-use skiff_view::{Identity, View};
+use k8s_openapi::api::networking::v1::Ingress;
+use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes, HostClaim, Owners, SHARE_WITH};
+use skiff_view::{Identity, Resource, View};
+use std::collections::BTreeSet;
 
 pub struct Claim<'a> {
     /// Empty: any.
@@ -12,15 +14,51 @@ pub struct Claim<'a> {
     pub by: &'a Identity,
     /// None: those of Ingresses.
     pub port: Option<u16>,
+    share_with: &'a str,
+}
+
+/// Applies the ownership rule: the owners, and the rejected claims with the namespace that has their host.
+pub fn settle(mut claims: Vec<Claim<'_>>) -> (Owners<'_>, Vec<(Claim<'_>, &str)>) {
+    claims.sort_by_key(|Claim { since, by, .. }| (*since, by.key.clone()));
+    let mut owners = Owners::default();
+    let rejected = claims.into_iter().filter_map(|claim| {
+        let Claim { host, by, port, share_with, .. } = claim;
+        let outcome =
+            owners.claim(HostClaim { host, namespace: &by.key.namespace, is_gateway: port.is_some(), share_with });
+        Some((claim, outcome.err()?))
+    });
+    let rejected = rejected.collect();
+    (owners, rejected)
+}
+
+pub fn ingresses() -> Resource {
+    Resource::new("networking.k8s.io", "v1", "ingresses")
+}
+
+/// The hosts that an Ingress has rules for, which the API takes in lower case only; an empty one is any.
+pub fn hosts(ingress: &Ingress) -> BTreeSet<&str> {
+    let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
+    let hosts: BTreeSet<_> = rules.map(|rule| rule.host.as_deref().unwrap_or_default()).collect();
+    if hosts.is_empty() { BTreeSet::from([""]) } else { hosts }
 }
 
 pub fn of_ingresses(view: &View) -> Vec<Claim<'_>> {
     let mut all = Vec::new();
     for (key, ingress) in view.served_ingresses() {
-        let Some(by) = view.identity_at(&ingresses::resource(), key) else { continue };
-        let since = ingress.metadata.creation_timestamp.as_ref().map_or(0, |at| at.0.as_second());
-        let hosts = ingresses::hosts(ingress).into_iter();
-        all.extend(hosts.map(|host| Claim { host, since, kind: "Ingress", by, port: None }));
+        let Some(by) = view.identity_at(&ingresses(), key) else { continue };
+        let annotation = |key: &str| ingress.metadata.annotations.as_ref()?.get(key).map(String::as_str);
+        let created = ingress.metadata.creation_timestamp.as_ref().map_or(0, |at| at.0.as_second());
+        let (times, share_with) =
+            (ClaimTimes::new(created, annotation(CLAIMED_AT)), annotation(SHARE_WITH).unwrap_or_default());
+        let hosts = hosts(ingress).into_iter();
+        all.extend(hosts.map(|host| Claim {
+            host,
+            since: times.since(host),
+            kind: "Ingress",
+            by,
+            port: None,
+            share_with,
+        }));
     }
     all
 }
@@ -33,7 +71,8 @@ pub fn of_gateways<'a>(gateways: &'a [Gateway<'_>], routes: &'a [Route<'_>]) -> 
             continue;
         }
         let (by, port) = (&*gateway.object.identity, listener.port);
-        let claim = |host: &'a String, since| Claim { host, since, kind: gateway.kind(), by, port: Some(port) };
+        let claim =
+            |host: &'a String, since| Claim { host, since, kind: gateway.kind(), by, port: Some(port), share_with: "" };
         if !listener.host.is_empty() {
             all.push(claim(&listener.host, listener.since));
             continue;
@@ -41,10 +80,10 @@ pub fn of_gateways<'a>(gateways: &'a [Gateway<'_>], routes: &'a [Route<'_>]) -> 
         for route in routes.iter().filter_map(|route| route.served.as_ref()) {
             let here =
                 route.attachments.iter().filter(|at| at.port == port && !at.is_udp && at.listener_host.is_empty());
-            all.extend(
-                here.flat_map(|at| &at.hosts)
-                    .map(|host| claim(host, if host.is_empty() { listener.since } else { route.since })),
-            );
+            for (at, host) in here.flat_map(|at| at.hosts.iter().map(move |host| (at, host))) {
+                let since = at.claimed_at.get(host).copied().unwrap_or(route.since);
+                all.push(claim(host, if host.is_empty() { listener.since } else { since }));
+            }
         }
     }
     all

@@ -1,14 +1,15 @@
 //! The statuses of classes, Gateways, ListenerSets, routes and policies. What is accepted and resolved follows from the objects alone.
 
+use super::claims::{self, Claim};
 use super::gateway::{self, CONTROLLER, GROUP, Gateway, Route, Verdict, policies};
 use super::gateway_conditions::{conditions, said, write};
-use super::{claims, gateway_programmed, warning};
-use crate::action::{Action, Context, Plan};
+use super::gateway_programmed;
+use crate::action::{Action, Context, EventNote, Plan};
 use crate::{Controller, Reads};
 use serde_json::{Value, json};
 use skiff_api::ingress;
 use skiff_api::meta::list_at;
-use skiff_routing::covers;
+use skiff_routing::ownership::wildcards_over;
 use skiff_view::{Change, Document, Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -124,22 +125,39 @@ fn of_policy(c: &Context<'_>, policy: &Document, routes: &[Route<'_>]) -> Option
 /// Tells the younger of an Ingress and a Gateway that name the same host on the same port.
 fn shared_hosts(view: &View, gateways: &[Gateway<'_>], routes: &[Route<'_>]) -> Vec<Action> {
     let ports: BTreeSet<_> = view.nodes.values().flat_map(|node| ingress::ports(node)).collect();
+    let mut named = claims::of_gateways(gateways, routes);
+    named.retain(|one| one.port.is_some_and(|port| ports.contains(&port)));
     let (ingresses, mut told, mut actions) = (claims::of_ingresses(view), BTreeSet::new(), Vec::new());
-    let named = claims::of_gateways(gateways, routes);
-    for one in named.iter().filter(|one| one.port.is_some_and(|port| ports.contains(&port))) {
-        let equals = ingresses.iter().filter(|other| other.host.is_empty() == one.host.is_empty());
-        for other in equals.filter(|other| covers(one.host, other.host) || covers(other.host, one.host)) {
-            let (older, younger) = if one.since < other.since { (one, other) } else { (other, one) };
-            if told.insert(&younger.by.uid) {
-                let message = format!(
-                    "the {} {} named {} first, and gets its requests on the ports that both have",
-                    older.kind,
-                    older.by.key,
-                    if older.host.is_empty() { "any host" } else { older.host }
-                );
-                actions.extend(warning(younger.by, younger.kind, "HostTaken", message).once(view));
-            }
+    let pairs =
+        covered(&named, &ingresses).into_iter().chain(covered(&ingresses, &named).into_iter().map(|(a, b)| (b, a)));
+    for (gateway, ingress) in pairs {
+        let (older, younger) = if gateway.since < ingress.since { (gateway, ingress) } else { (ingress, gateway) };
+        if told.insert(&younger.by.uid) {
+            let message = format!(
+                "the {} {} named {} first, and gets its requests on the ports that both have",
+                older.kind,
+                older.by.key,
+                if older.host.is_empty() { "any host" } else { older.host }
+            );
+            actions.extend(EventNote::warning(younger.by, younger.kind, "HostTaken", message).once(view));
         }
     }
     actions
+}
+
+/// Pairs each claim with the oldest of `others` for its host, and for each wildcard over it.
+fn covered<'c, 'v>(claims: &'c [Claim<'v>], others: &'c [Claim<'v>]) -> Vec<(&'c Claim<'v>, &'c Claim<'v>)> {
+    let mut oldest = BTreeMap::new();
+    for other in others {
+        let known = oldest.entry(other.host).or_insert(other);
+        if other.since < known.since {
+            *known = other;
+        }
+    }
+    let mut pairs = Vec::new();
+    for claim in claims {
+        let hosts = wildcards_over(claim.host).chain([claim.host.to_owned()]);
+        pairs.extend(hosts.filter_map(|host| Some((claim, *oldest.get(host.as_str())?))));
+    }
+    pairs
 }

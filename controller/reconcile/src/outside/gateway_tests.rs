@@ -414,3 +414,25 @@ fn a_gateway_hears_that_an_older_ingress_takes_any_host() {
         assert_eq!(format!("{:?}", world.plan(&Gateways, "gateways")).contains("d/i named any host first"), expect);
     }
 }
+
+#[test]
+fn listener_added_to_an_old_gateway_does_not_take_a_host() {
+    let mut world = world();
+    gateway(&mut world, "d/young", 5, &[listener(json!({"hostname": "a.x"}))]);
+    let annotations = json!({skiff_routing::ownership::CLAIMED_AT: "a.x:80/HTTP=9"});
+    let metadata = json!({"namespace": "e", "name": "old", "creationTimestamp": "1970-01-01T00:00:01Z", "annotations": annotations});
+    let spec = json!({"gatewayClassName": "c", "listeners": [listener(json!({"hostname": "a.x"}))]});
+    store(&mut world, "gateways", &json!({"metadata": metadata, "spec": spec}));
+    let all = statuses(&mut world);
+    assert_eq!(["young", "old"].map(|name| faults(&all[name]["listeners"][0])), ["", "HostnameConflict Invalid"]);
+}
+
+#[test]
+fn route_whose_hosts_and_matches_multiply_too_far_is_rejected() {
+    for (count, expect) in [(90, ""), (91, "UnsupportedValue")] {
+        let hostnames: Vec<_> = (0..count).map(|n| format!("h{n}.x")).collect();
+        let (faults, told) =
+            route(world(), json!({}), json!({"hostnames": hostnames, "rules": vec![json!({}); count]}));
+        assert_eq!((&*faults, told.is_some()), (expect, expect.is_empty()));
+    }
+}

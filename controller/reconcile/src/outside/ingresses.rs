@@ -1,19 +1,20 @@
 //! Where Ingresses are reached: at the nodes that say that they serve them.
 
-use super::ports::grants;
-use super::{is_true, open_nodes, warning};
-use crate::action::{Action, Context, Plan, value};
+use super::ports::{Taken, grants};
+use super::{addresses, claims, is_true, open_nodes};
+use crate::action::{Action, Context, EventNote, Plan, value};
 use crate::{Controller, Reads};
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerIngress, IngressLoadBalancerStatus};
 use skiff_api::ingress::{READY, ports, secrets};
-use skiff_view::{Change, Identity, Key, Resource, View};
-use std::collections::{BTreeMap, BTreeSet};
+use skiff_routing::ownership::SHARE_WITH;
+use skiff_routing::restrictions::Restriction;
+use skiff_view::{Change, Key, View};
+use std::collections::BTreeSet;
+
+/// Events with one reason for one Ingress.
+const EVENTS_MAX: usize = 10;
 
 pub(crate) struct Ingresses;
-
-pub(super) fn resource() -> Resource {
-    Resource::new("networking.k8s.io", "v1", "ingresses")
-}
 
 impl Controller for Ingresses {
     fn name(&self) -> &'static str {
@@ -35,7 +36,10 @@ impl Controller for Ingresses {
             "ingresses" => vec![change.key.clone()],
             // It may have had a port until now, for which others wait.
             "services" if !change.gone && !takes_ports(&change.key) => {
-                let waiting = view.served_ingresses().filter(|(_, ingress)| given(ingress).is_empty());
+                let serving = view.nodes.values().filter(|node| is_true(node, "Ready") && is_true(node, READY));
+                let listed =
+                    serving.filter(|node| !ports(node).is_empty()).flat_map(|node| addresses(node)).count().max(1);
+                let waiting = view.served_ingresses().filter(|(_, ingress)| given(ingress).len() < listed);
                 waiting.map(|(key, _)| key.clone()).collect()
             }
             _ => self.all(view),
@@ -49,66 +53,60 @@ impl Controller for Ingresses {
     fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
         let mut plan = Plan::default();
         let found = c.view.ingresses.get(key).filter(|ingress| c.view.is_served(ingress));
-        let Some((ingress, identity)) = found.zip(c.view.identity_at(&resource(), key)) else { return plan };
+        let Some((ingress, identity)) = found.zip(c.view.identity_at(&claims::ingresses(), key)) else { return plan };
         if identity.deleting || c.liveness.is_partitioned() {
             return plan;
         }
         let taken = grants(c.view, BTreeSet::new()).ingresses;
+        let is_taken = |port: &u16| taken.iter().any(|one| one.port.1 == i32::from(*port));
         let nodes = open_nodes(c)
             .into_iter()
-            .filter(|(_, node)| taken.is_none() && is_true(node, READY) && !ports(node).is_empty());
+            .filter(|(_, node)| is_true(node, READY) && !ports(node).is_empty() && !ports(node).iter().any(is_taken));
         let wanted: Vec<_> = nodes.map(|(address, _)| address).collect();
-        if let Some(taken) = taken {
-            tell(c, &mut plan, identity, "PortTaken", format!("{taken}; no Ingress is served until it is free"));
-        }
-        for (host, owner) in others_hosts(c.view, key, ingress) {
-            let host = if host.is_empty() { "any host" } else { host };
-            let message = format!(
-                "{host} belongs to the namespace {owner}, whose Ingress for it is older: these rules are not served"
-            );
-            tell(c, &mut plan, identity, "HostTaken", message);
-        }
-        for name in secrets(ingress).filter(|name| c.view.secrets.get(&Key::new(&key.namespace, *name)).is_none()) {
-            let message =
-                format!("there is no Secret {name:?} with a certificate: its hosts are not served over https");
-            tell(c, &mut plan, identity, "SecretMissing", message);
-        }
+        let warnings = problems(c.view, key, ingress, &taken).into_iter();
+        plan.actions.extend(
+            warnings
+                .filter_map(|(reason, message)| EventNote::warning(identity, "Ingress", reason, message).once(c.view)),
+        );
         if given(ingress) != wanted {
             let place = |ip| IngressLoadBalancerIngress { ip: Some(ip), ..IngressLoadBalancerIngress::default() };
             let places: Vec<_> = wanted.into_iter().map(place).collect();
             let status = IngressLoadBalancerStatus { ingress: Some(places).filter(|places| !places.is_empty()) };
             let mut changed = (**ingress).clone();
             changed.status.get_or_insert_default().load_balancer = Some(status);
-            plan.push(Action::Update { resource: resource(), object: value(&changed), subresource: Some("status") });
+            plan.push(Action::Update {
+                resource: claims::ingresses(),
+                object: value(&changed),
+                subresource: Some("status"),
+            });
         }
         plan
     }
 }
 
-fn tell(c: &Context<'_>, plan: &mut Plan, identity: &Identity, reason: &'static str, message: String) {
-    plan.actions.extend(warning(identity, "Ingress", reason, message).once(c.view));
-}
-
-/// The hosts that an Ingress has rules for, which the API takes in lower case only; an empty one is any.
-pub(super) fn hosts(ingress: &Ingress) -> BTreeSet<&str> {
-    let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
-    let hosts: BTreeSet<_> = rules.map(|rule| rule.host.as_deref().unwrap_or_default()).collect();
-    if hosts.is_empty() { BTreeSet::from([""]) } else { hosts }
-}
-
-/// The hosts of an Ingress that another namespace has, with its name: nodes serve a host for the namespace of its oldest Ingress.
-fn others_hosts<'v>(view: &'v View, key: &Key, ingress: &Ingress) -> BTreeMap<&'v str, &'v str> {
-    let mut owners = BTreeMap::new();
-    let wanted = hosts(ingress);
-    for (other, claim) in view.served_ingresses() {
-        let since = (claim.metadata.creation_timestamp.as_ref().map(|at| at.0), other);
-        for host in hosts(claim).into_iter().filter(|host| wanted.contains(host)) {
-            let oldest = owners.entry(host).or_insert(since);
-            *oldest = since.min(*oldest);
-        }
-    }
-    let others = owners.into_iter().map(|(host, (_, owner))| (host, owner.namespace.as_str()));
-    others.filter(|(_, owner)| *owner != key.namespace).collect()
+/// Why parts of an Ingress are not served: the reasons and messages of events.
+fn problems(view: &View, key: &Key, ingress: &Ingress, taken: &[Taken]) -> Vec<(&'static str, String)> {
+    let ports = taken
+        .iter()
+        .map(|taken| ("PortTaken", format!("{taken}; nodes that use it serve no Ingress until it is free")));
+    let annotations = ingress.metadata.annotations.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
+    let restriction = Restriction::find(annotations).map(|found| ("RestrictionNotEnforced", found.to_string()));
+    let (_, rejected) = claims::settle(claims::of_ingresses(view));
+    let hosts = rejected.iter().filter(|(claim, _)| *claim.by.key == *key).map(|(claim, owner)| {
+        let host = if claim.host.is_empty() { "any host" } else { claim.host };
+        let message = format!(
+            "{host} belongs to the namespace {owner}, which claimed it first: these rules are not served unless its Ingress lists this namespace in {SHARE_WITH}"
+        );
+        ("HostTaken", message)
+    });
+    let missing = secrets(ingress).filter(|name| view.secrets.get(&Key::new(&key.namespace, *name)).is_none());
+    let missing = missing.map(|name| {
+        (
+            "SecretMissing",
+            format!("there is no Secret {name:?} with a certificate: its hosts are not served over https"),
+        )
+    });
+    ports.take(EVENTS_MAX).chain(restriction).chain(hosts.take(EVENTS_MAX)).chain(missing.take(EVENTS_MAX)).collect()
 }
 
 /// The addresses in an Ingress's status.

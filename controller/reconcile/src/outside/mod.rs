@@ -6,6 +6,7 @@
 pub mod acme;
 mod balancers;
 mod claims;
+mod external_ips;
 pub mod gateway;
 mod gateway_conditions;
 mod gateway_programmed;
@@ -20,10 +21,10 @@ mod ports;
 #[cfg(test)]
 mod tests;
 
-use crate::action::{Context, EventNote};
+use crate::action::Context;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Service};
 use skiff_api::ingress;
-use skiff_view::{Identity, Key, View};
+use skiff_view::{Key, View};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -59,19 +60,6 @@ fn addresses(node: &Node) -> Vec<String> {
     let all = || node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     let first = |is_ipv6| all().find(|one| one.type_ == "InternalIP" && one.address.contains(':') == is_ipv6);
     [false, true].into_iter().filter_map(first).map(|one| one.address.clone()).collect()
-}
-
-/// A warning about an object.
-fn warning(object: &Identity, kind: &'static str, reason: &'static str, message: String) -> EventNote {
-    EventNote {
-        resource: (*object.resource).clone(),
-        kind: kind.into(),
-        key: (*object.key).clone(),
-        uid: object.uid.clone(),
-        warning: true,
-        reason,
-        message,
-    }
 }
 
 fn is_local(service: &Service) -> bool {

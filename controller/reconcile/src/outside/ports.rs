@@ -9,22 +9,19 @@ use skiff_view::{Key, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// What nodes use by themselves, wherever it is set otherwise: who may write Services must not get the logins of their machines.
-const RESERVED: [(&str, i32, &str); 5] = [
+/// The nodes' own ports, which no load balancer and no Gateway gets. A tenant there would cut nodes off or receive their credentials.
+const RESERVED: [(&str, i32, &str); 8] = [
     ("TCP", 22, "the nodes' own logins"),
     ("TCP", 2380, "the servers' store"),
     ("TCP", 6445, "the layers that nodes give each other"),
+    ("TCP", 10250, "the kubelet API"),
+    ("UDP", 4, "the nodes' probes of each other"),
     ("UDP", 4789, "the pod network"),
     ("UDP", 8472, "pod networks"),
-];
-/// A Gateway's socket for all addresses would be in their way, or get what is meant for them: monitors bring their tokens to 10250.
-const NOT_FOR_GATEWAYS: [(&str, i32, &str); 5] = [
-    ("TCP", 53, "the nodes' DNS"),
-    ("UDP", 53, "the nodes' DNS"),
-    ("TCP", 10250, "what is asked of kubelets"),
-    ("UDP", 4, "the nodes' probes of each other"),
     ("UDP", 51830, "the encrypted pod network"),
 ];
+/// Cluster DNS listens on its own address only. That blocks a Gateway's socket for all addresses, but not a load balancer, which needs no socket.
+const DNS_PORT: i32 = 53;
 /// Where node ports are.
 const NODE_PORTS: std::ops::RangeInclusive<i32> = 30000..=32767;
 
@@ -46,8 +43,8 @@ type Granted<'v> = (&'v Key, &'v Arc<Service>, Result<(), Taken>);
 pub struct Grants<'v> {
     /// The Services that nodes are to serve.
     pub services: Vec<Granted<'v>>,
-    /// The port that the Ingresses have not.
-    pub ingresses: Option<Taken>,
+    /// The nodes' Ingress ports that Services have.
+    pub ingresses: Vec<Taken>,
 }
 
 impl std::fmt::Display for Taken {
@@ -80,7 +77,8 @@ pub fn ports(service: &Service) -> Vec<PortStatus> {
 /// Whether a Service was given the ports that it has now.
 pub fn has_its_ports(service: &Service) -> bool {
     let has = given(service).first().and_then(|first| first.ports.as_ref());
-    has.is_some_and(|has| ports(service).iter().all(|port| has.contains(port)))
+    let has: Option<BTreeSet<_>> = has.map(|all| all.iter().map(|one| (one.port, &one.protocol, &one.error)).collect());
+    has.is_some_and(|has| ports(service).iter().all(|one| has.contains(&(one.port, &one.protocol, &one.error))))
 }
 
 fn owner(all: &BTreeMap<Port, String>, port: &Port) -> Option<Taken> {
@@ -117,11 +115,12 @@ fn ports_of_pods(view: &View) -> impl Iterator<Item = (Port, String)> {
     })
 }
 
-/// The ports on which nodes serve Ingresses; None while there is no Ingress.
-fn ports_of_ingresses(view: &View) -> Option<Vec<Port>> {
-    view.served_ingresses().next()?;
-    let numbers: BTreeSet<u16> = view.nodes.values().flat_map(|node| ingress::ports(node)).collect();
-    Some(numbers.into_iter().map(|port| ("TCP".to_owned(), i32::from(port))).collect())
+/// The ports on which nodes serve Ingresses; none while there is no Ingress. A node whose port is the cluster's own reports that itself, if it cannot listen.
+fn ports_of_ingresses(view: &View) -> Vec<Port> {
+    let nodes = view.served_ingresses().next().into_iter().flat_map(|_| view.nodes.values());
+    let numbers: BTreeSet<u16> = nodes.flat_map(|node| ingress::ports(node)).collect();
+    let (all, reserved) = (numbers.into_iter().map(|port| ("TCP".to_owned(), i32::from(port))), reserved(view));
+    all.filter(|port| owner(&reserved, port).is_none()).collect()
 }
 
 fn grant<'v>(all: &mut BTreeMap<Port, String>, (key, service): (&'v Key, &'v Arc<Service>)) -> Granted<'v> {
@@ -132,7 +131,7 @@ fn grant<'v>(all: &mut BTreeMap<Port, String>, (key, service): (&'v Key, &'v Arc
 /// Says of a port who keeps Gateways from having it.
 pub fn withheld(view: &View) -> impl Fn(Socket) -> Option<Taken> {
     let mut all = reserved(view);
-    all.extend(NOT_FOR_GATEWAYS.map(|(protocol, port, by)| ((protocol.into(), port), by.into())));
+    all.extend(["TCP", "UDP"].map(|protocol| ((protocol.into(), DNS_PORT), "the nodes' DNS".into())));
     for (key, service) in view.services.iter().filter(|(_, service)| is_balanced(service)) {
         let had = given(service).first().into_iter().flat_map(|place| place.ports.iter().flatten());
         all.extend(had.map(|one| ((one.protocol.clone(), one.port), format!("the Service {key}"))));
@@ -145,11 +144,12 @@ pub fn grants(view: &View, gateways: BTreeSet<Socket>) -> Grants<'_> {
     let mut all = reserved(view);
     let mut services: Vec<_> = view.services.iter().filter(|(_, service)| is_balanced(service)).collect();
     let made = |service: &Service| service.metadata.creation_timestamp.as_ref().map(|at| at.0);
-    services.sort_by_key(|(key, service)| (!has_its_ports(service), made(service), (*key).clone()));
+    services.sort_by_cached_key(|(key, service)| (!has_its_ports(service), made(service), (*key).clone()));
     let waiting = services.split_off(services.partition_point(|(_, service)| has_its_ports(service)));
     let mut granted: Vec<_> = services.into_iter().map(|service| grant(&mut all, service)).collect();
     // The Ingresses come after those Services that have their ports, and before those that want some.
-    let ingresses = ports_of_ingresses(view).and_then(|ports| take(&mut all, &ports, "the cluster's Ingresses").err());
+    let ingresses = ports_of_ingresses(view).into_iter();
+    let ingresses = ingresses.filter_map(|port| take(&mut all, &[port], "the cluster's Ingresses").err()).collect();
     if !waiting.is_empty() {
         let gateways = gateways.into_iter().map(|one| ((one.protocol().into(), one.port.into()), "a Gateway".into()));
         for (port, by) in gateways.chain(ports_of_pods(view)) {

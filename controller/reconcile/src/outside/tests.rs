@@ -5,6 +5,7 @@ use crate::Controller;
 use crate::testing::{World, check, merge, object};
 use serde_json::{Value, json};
 use skiff_api::ingress;
+use skiff_routing::ownership::{CLAIMED_AT, SHARE_WITH};
 
 /// A node that is ready at 192.0.2.N, and serves Ingresses.
 pub(super) fn node(n: u8, rest: Value) -> Value {
@@ -168,7 +169,7 @@ fn a_host_of_another_namespace_is_said() {
     let world = World::of([node(1, json!({})), class, own, second]);
     let given =
         |key: &str| format!(r#"update ingresses {key}/status status.loadBalancer.ingress=[{{"ip":"192.0.2.1"}}]"#);
-    let taken = "warning Ingress other/j HostTaken: a.example belongs to the namespace d, whose Ingress for it is older: these rules are not served";
+    let taken = "warning Ingress other/j HostTaken: a.example belongs to the namespace d, which claimed it first: these rules are not served unless its Ingress lists this namespace in ingress.skiff.dev/share-hosts-with";
     check("the second", &world, &Ingresses, "other/j", &[taken, &given("other/j")]);
     check("the first", &world, &Ingresses, "d/i", &[&given("d/i")]);
 }
@@ -188,7 +189,7 @@ fn an_ingress_is_where_nodes_say_that_they_serve() {
     let known = json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}});
     check("it is known", vec![node(1, json!({}))], known, &[]);
     check("of another class", vec![node(1, json!({}))], json!({"spec": {"ingressClassName": "other"}}), &[]);
-    let taken = "warning Ingress d/i PortTaken: port 80/TCP of the nodes is taken by the Service d/a; no Ingress is served until it is free";
+    let taken = "warning Ingress d/i PortTaken: port 80/TCP of the nodes is taken by the Service d/a; nodes that use it serve no Ingress until it is free";
     check("a Service has the port", vec![node(1, json!({})), service("a", 1, 80, &["192.0.2.1"])], json!({}), &[taken]);
     let missing = r#"warning Ingress d/i SecretMissing: there is no Secret "s" with a certificate: its hosts are not served over https"#;
     check("no certificate", vec![node(1, json!({}))], json!({"spec": {"tls": [{"secretName": "s"}]}}), &[missing, one]);
@@ -233,4 +234,81 @@ fn a_pool_gives_each_service_an_address_and_a_node() {
     check(&["a - - 9", "b - - 9"], &[], &["a 9 n1", "b - 9 is taken"]);
     // What somebody wrote by hand: another's address, and one that is not the pool's.
     check(&["a 8 n1", "b 8 n2", "c 254 n3"], &[], &["b 9 n2", "c - no address"]);
+}
+
+fn planned(objects: Vec<Value>, controller: &dyn Controller, key: &str) -> String {
+    let world = World::of(objects);
+    world.lines(&world.plan(controller, key)).join("\n")
+}
+
+#[test]
+fn host_under_a_wildcard_or_added_by_an_edit_is_taken() {
+    let check = |host: &str, annotations: Value, expect: [bool; 2]| {
+        let [class, old] =
+            own_ingress(json!({"metadata": {"annotations": annotations}, "spec": {"rules": [{"host": host}]}}));
+        let spec = json!({"ingressClassName": "skiff", "rules": [{"host": "login.shop"}]});
+        let young = json!({"metadata": {"creationTimestamp": "1970-01-01T00:00:05Z"}, "spec": spec});
+        let all = vec![class, old, object("networking.k8s.io/v1", "Ingress", "e/j", young)];
+        assert_eq!(
+            ["d/i", "e/j"].map(|key| planned(all.clone(), &Ingresses, key).contains("HostTaken")),
+            expect,
+            "{host}"
+        );
+    };
+    check("*.shop", json!({}), [false, true]);
+    check("*.shop", json!({SHARE_WITH: "e"}), [false, false]);
+    check("login.shop", json!({CLAIMED_AT: "login.shop=9"}), [true, false]);
+}
+
+#[test]
+fn unenforced_restriction_gets_an_event() {
+    let all = own_ingress(json!({"metadata": {"annotations": {"haproxy.org/allow-list": "192.0.2.0/24"}}}));
+    assert!(
+        planned(all.into(), &Ingresses, "d/i").contains("RestrictionNotEnforced: annotation haproxy.org/allow-list")
+    );
+}
+
+#[test]
+fn ports_of_the_pod_network_are_reserved() {
+    for port in [4, 4789, 51830] {
+        let mut udp = service("a", 1, port, &[]);
+        udp["spec"]["ports"][0]["protocol"] = "UDP".into();
+        let plan = planned(vec![node(1, json!({})), udp], &Balancers, "ports");
+        assert!(plan.contains("PortTaken") && !plan.contains("update"), "{plan}");
+    }
+}
+
+#[test]
+fn odd_ingress_port_of_one_node_frees_no_other_port() {
+    for ports in ["30080,443", "22", "5432"] {
+        let nodes = [node(1, json!({})), node(2, json!({"metadata": {"annotations": {ingress::PORTS: ports}}}))];
+        let services = [service("db", 0, 5432, &["192.0.2.1", "192.0.2.2"]), service("a", 1, 80, &[])];
+        let all = [nodes, own_ingress(json!({})), services].concat();
+        assert!(
+            planned(all.clone(), &Balancers, "ports")
+                .contains("80/TCP of the nodes is taken by the cluster's Ingresses")
+        );
+        assert!(planned(all, &Ingresses, "d/i").contains("192.0.2.1"), "{ports}");
+    }
+}
+
+#[test]
+fn deleted_load_balancer_releases_its_port_before_its_finalizers() {
+    let mut held = service("a", 1, 80, &["192.0.2.1"]);
+    merge(
+        &mut held,
+        json!({"metadata": {"deletionTimestamp": "1970-01-01T00:00:09Z", "finalizers": ["example.com/x"]}}),
+    );
+    let (one, cleared) = (node(1, json!({})), "update services d/a/status status-");
+    balancers("alone", vec![one.clone(), held.clone()], &[cleared]);
+    balancers("another waits", vec![one, held, service("b", 2, 80, &[])], &[cleared, &given("b", &["192.0.2.1"], 80)]);
+}
+
+#[test]
+fn external_ip_of_a_foreign_load_balancer_gets_an_event() {
+    for (name, expect) in [("e/s", true), ("d/s", false)] {
+        let naming = object("v1", "Service", name, json!({"spec": {"externalIPs": ["198.51.100.1"]}}));
+        let plan = planned(vec![service("a", 1, 80, &["198.51.100.1"]), naming], &Balancers, "ports");
+        assert_eq!(plan.contains("AddressTaken"), expect, "{plan}");
+    }
 }

@@ -32,13 +32,13 @@ pub fn all(view: &View) -> Vec<Gateway<'_>> {
     let mut all: Vec<_> = view.listener_sets.values().filter_map(|set| of_set(view, set, &own)).collect();
     all.extend(own.into_values());
     all.sort_by_cached_key(|one| (one.since(), one.is_set(), since(one.object)));
-    let (withheld, mut taken) = (withheld(view), BTreeMap::new());
+    let withheld = withheld(view);
     for gateway in &mut all {
         let object = gateway.object;
         let specs = list_at(&object.json, &["spec", "listeners"]);
         gateway.listeners = specs.iter().map(|spec| listeners::judge(view, gateway, spec, &withheld)).collect();
-        listeners::settle(gateway, &mut taken);
     }
+    listeners::settle(&mut all);
     all
 }
 

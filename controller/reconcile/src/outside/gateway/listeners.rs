@@ -1,16 +1,17 @@
 //! Which listeners are served. All Gateways are at the nodes' addresses, so their listeners must differ as those of one Gateway must.
 //!
-//! Within a Gateway nobody wins a conflict, as the reference demands. Between Gateways the older does, and no other namespace gets a host that its listener stands for,
+//! Within a Gateway nobody wins a conflict, as the reference demands. Between Gateways the older listener does, and no other namespace gets a host that its listener stands for,
 //! but for the ListenerSets that the Gateway allows.
 
 use super::super::ports::Taken;
 use super::references::Referrer;
 use super::settings::{Clients, Settings};
-use super::verdict::{Fault, GROUP, Verdict, fault, read, since, unsupported};
+use super::verdict::{Fault, GROUP, Verdict, claim_times, fault, read, since, unsupported};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use skiff_api::meta::{list_at, str_at};
-use skiff_routing::{self as routing, Protocol, Socket, covers};
+use skiff_routing::ownership::{listener_claim, wildcards_over};
+use skiff_routing::{self as routing, Protocol, Socket, Transport};
 use skiff_view::{Document, View};
 use std::collections::BTreeMap;
 
@@ -132,7 +133,8 @@ pub fn judge<'v>(
             (resolved, closed) = (clients.resolved.clone().and(resolved.clone()), clients.refusal());
         }
         let (clients, addresses) = (clients.and_then(Clients::demanded), gateway.settings.addresses.clone());
-        let (host, since) = (host.into(), gateway.since());
+        let claim = listener_claim(host, port.into(), str_at(spec, &["protocol"]));
+        let (host, since) = (host.into(), claim_times(gateway.object).since(&claim).max(gateway.since()));
         Ok(routing::Listener { port, host, protocol, since, secrets, clients, client_secret: None, addresses })
     });
     Listener { spec, served, closed, resolved, kinds, attached: 0 }
@@ -156,32 +158,74 @@ fn certificates(protocol: Protocol, spec: &Value) -> Verdict<Vec<Value>> {
     }
 }
 
-/// Takes out the listeners that conflict with each other or with what is `taken`, and adds the others to that.
-pub fn settle<'v>(gateway: &mut Gateway<'v>, taken: &mut BTreeMap<Socket, Vec<(&'v Document, routing::Listener)>>) {
-    let (object, parent) = (gateway.object, gateway.gateway);
-    let own: Vec<_> = gateway.served().map(|one| (object, one.clone())).collect();
-    let served = gateway.listeners.iter_mut().filter(|listener| listener.served.is_ok());
-    for (index, (listener, (_, new))) in served.zip(&own).enumerate() {
-        let (port, siblings) = (new.socket(), own[..index].iter().chain(&own[index + 1..]));
-        let mut rivals = siblings.filter(|(_, one)| one.socket() == port).chain(taken.get(&port).into_iter().flatten());
-        let conflict = rivals.find_map(|(owner, old)| {
-            let is_near = owner.identity.key.namespace == object.identity.key.namespace || std::ptr::eq(*owner, parent);
-            let is_covered = old.host == new.host || !is_near && covers(&old.host, &new.host);
-            match old.protocol.transport() == new.protocol.transport() {
-                false => Some(("ProtocolConflict", "another protocol", &owner.identity.key)),
-                true => is_covered.then_some(("HostnameConflict", "this host", &owner.identity.key)),
+/// The listeners that were granted one port.
+struct PortOwners<'v> {
+    transport: Transport,
+    first: &'v Document,
+    hosts: BTreeMap<String, &'v Document>,
+}
+
+/// Rejects the listeners that conflict with another of their own Gateway, or with an older one. `gateways` are oldest first.
+pub fn settle(gateways: &mut [Gateway<'_>]) {
+    let mut order = Vec::new();
+    for (at, gateway) in gateways.iter_mut().enumerate() {
+        let (object, own) = (gateway.object, gateway.served().cloned().collect::<Vec<_>>());
+        for (index, listener) in gateway.listeners.iter_mut().enumerate() {
+            let Ok(new) = &listener.served else { continue };
+            let siblings = || own.iter().filter(|one| one.socket() == new.socket());
+            let is_mixed = siblings().any(|one| one.protocol.transport() != new.protocol.transport());
+            if is_mixed || siblings().filter(|one| one.host == new.host).count() > 1 {
+                (listener.served, listener.closed) = (conflict(is_mixed, object, new.socket()), None);
+            } else {
+                order.push((new.since, at, index));
             }
-        });
-        if let Some((reason, what, owner)) = conflict {
-            let message = format!(
-                "another listener, of {owner}, is for {what} on port {port}, and all Gateways share the nodes' ports; choose another port or host"
-            );
-            (listener.served, listener.closed) = (fault(reason, message), None);
-        } else if taken.len() >= PORTS_MAX && !taken.contains_key(&port) {
-            listener.served =
-                fault("PortUnavailable", format!("Gateways have {PORTS_MAX} ports already; share one of them"));
-        } else {
-            taken.entry(port).or_default().push((object, new.clone()));
         }
     }
+    order.sort_unstable();
+    let mut taken = BTreeMap::new();
+    for (_, at, index) in order {
+        let Gateway { object, gateway, listeners, .. } = &mut gateways[at];
+        let listener = &mut listeners[index];
+        if let Ok(new) = &listener.served
+            && let Err(why) = grant(&mut taken, object, gateway, new)
+        {
+            (listener.served, listener.closed) = (Err(why), None);
+        }
+    }
+}
+
+fn grant<'v>(
+    taken: &mut BTreeMap<Socket, PortOwners<'v>>,
+    object: &'v Document,
+    parent: &Document,
+    new: &routing::Listener,
+) -> Verdict {
+    let (socket, transport) = (new.socket(), new.protocol.transport());
+    if taken.len() >= PORTS_MAX && !taken.contains_key(&socket) {
+        return fault("PortUnavailable", format!("Gateways have {PORTS_MAX} ports already; share one of them"));
+    }
+    let port = taken.entry(socket).or_insert(PortOwners { transport, first: object, hosts: BTreeMap::new() });
+    if port.transport != transport {
+        return conflict(true, port.first, socket);
+    }
+    let is_foreign = |owner: &&&Document| {
+        owner.identity.key.namespace != object.identity.key.namespace && !std::ptr::eq(**owner, parent)
+    };
+    let wider =
+        wildcards_over(&new.host).chain([String::new()]).filter_map(|host| port.hosts.get(&host)).find(is_foreign);
+    if let Some(owner) = port.hosts.get(&new.host).or(wider) {
+        return conflict(false, owner, socket);
+    }
+    port.hosts.insert(new.host.clone(), object);
+    Ok(())
+}
+
+fn conflict<T>(is_of_protocol: bool, owner: &Document, port: Socket) -> Verdict<T> {
+    let (reason, what) =
+        if is_of_protocol { ("ProtocolConflict", "another protocol") } else { ("HostnameConflict", "this host") };
+    let owner = &owner.identity.key;
+    let message = format!(
+        "another listener, of {owner}, is for {what} on port {port}, and all Gateways share the nodes' ports; choose another port or host"
+    );
+    fault(reason, message)
 }

@@ -4,7 +4,7 @@ use super::backends::Backends;
 use super::listeners::Gateway;
 use super::references::{self, Referrer};
 use super::rules;
-use super::verdict::{Verdict, fault, since, unsupported};
+use super::verdict::{Verdict, claim_times, fault, since, unsupported};
 use serde_json::Value;
 use skiff_api::meta::list_at;
 use skiff_routing::{self as routing, Attachment, Protocol, covers};
@@ -87,12 +87,19 @@ fn route<'v>(
                 take(&mut gateways[*gateway], *listener, has_tls);
                 route.gateways.insert(&gateways[*gateway].gateway.identity.key);
             }
-            route.served =
-                Some(routing::Route { since: since(object), attachments: attached.into_values().collect(), rules });
+            let attachments = attached.into_values().map(|at| with_claim_times(at, object)).collect();
+            route.served = Some(routing::Route { since: since(object), attachments, rules });
         }
         Err(why) => route.parents.iter_mut().for_each(|(_, accepted)| *accepted = Err(why.clone())),
     }
     route
+}
+
+fn with_claim_times(mut attachment: Attachment, route: &Document) -> Attachment {
+    let (times, created) = (claim_times(route), since(route));
+    let hosts = attachment.hosts.iter().map(|host| (host.clone(), times.since(host)));
+    attachment.claimed_at = hosts.filter(|(_, at)| *at > created).collect();
+    attachment
 }
 
 /// A listener has one route more. Nodes hear of the key that is shown to pods only once a route speaks TLS to some.
@@ -142,6 +149,7 @@ fn attach(
                 is_udp: listener.socket().is_udp,
                 listener_host: listener.host.clone(),
                 hosts: common(&listener.host, named),
+                claimed_at: BTreeMap::new(),
             },
         )
     });

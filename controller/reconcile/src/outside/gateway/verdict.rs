@@ -2,11 +2,11 @@
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use skiff_routing::ownership::{CLAIMED_AT, ClaimTimes};
 use skiff_view::Document;
 
 pub const GROUP: &str = "gateway.networking.k8s.io";
-/// A GatewayClass that names this is served by the nodes.
-pub const CONTROLLER: &str = "skiff.dev/gateway";
+pub const CONTROLLER: &str = skiff_routing::GATEWAY_CONTROLLER;
 /// Messages quote what users wrote, and a status must stay small enough to be written.
 const MESSAGE_CHARS_MAX: usize = 500;
 
@@ -45,4 +45,8 @@ pub fn is_path(path: &str) -> Verdict {
 
 pub fn since(object: &Document) -> i64 {
     skiff_api::meta::creation_timestamp(&object.json).map_or(0, |at| at.as_second())
+}
+
+pub fn claim_times(object: &Document) -> ClaimTimes<'_> {
+    ClaimTimes::new(since(object), skiff_api::meta::annotation(&object.json, CLAIMED_AT))
 }

@@ -1,0 +1,73 @@
+//! Each namespace's share of a node's client connections, so that one tenant's WebSockets or streams cannot lock the others out.
+//!
+//! A connection is charged to the namespace of the last route that it used. A namespace may hold three times as many as are still free: three quarters when it is alone,
+//! and always less than all.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+const HELD_PER_FREE: usize = 3;
+
+#[derive(Debug, Default)]
+struct Counts {
+    total: usize,
+    by_namespace: HashMap<String, usize>,
+}
+
+pub struct Quota {
+    capacity: usize,
+    counts: Arc<Mutex<Counts>>,
+}
+
+/// What one connection is charged. It is released with the last clone.
+#[derive(Debug, Clone, Default)]
+pub struct Charge(Arc<Mutex<Option<Held>>>);
+
+#[derive(Debug)]
+struct Held {
+    namespace: String,
+    counts: Arc<Mutex<Counts>>,
+}
+
+impl Quota {
+    pub fn new(capacity: usize) -> Quota {
+        Quota { capacity, counts: Arc::default() }
+    }
+
+    /// Charges a connection to the namespace of a route (`KIND NAMESPACE/NAME`). False if that has used up its share.
+    pub fn admit(&self, charge: &Charge, route: &str) -> bool {
+        let namespace = route.split([' ', '/']).nth(1).unwrap_or_default();
+        let mut held = charge.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if held.as_ref().is_some_and(|held| held.namespace == namespace) {
+            return true;
+        }
+        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let free = (self.capacity + usize::from(held.is_some())).saturating_sub(counts.total);
+        if counts.by_namespace.get(namespace).copied().unwrap_or(0) >= HELD_PER_FREE * free {
+            return false;
+        }
+        counts.total += 1;
+        *counts.by_namespace.entry(namespace.to_owned()).or_default() += 1;
+        // Releasing the earlier charge takes the same lock.
+        drop(counts);
+        *held = Some(Held { namespace: namespace.to_owned(), counts: self.counts.clone() });
+        true
+    }
+}
+
+impl Charge {
+    pub fn is_held(&self) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        counts.total -= 1;
+        match counts.by_namespace.get_mut(&self.namespace) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(counts.by_namespace.remove(&self.namespace)),
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Admission of Services, NetworkPolicies and Ingresses: size limits, addresses that belong to others, and annotations that are not enforced.
+//!
+//! Only what a write changes is checked, so an object that was stored before a limit can still be labelled, finalized and deleted.
+
+use super::Admission;
+use super::host_claims::is_own_ingress;
+use crate::storage::keys;
+use serde_json::Value;
+use skiff_api::meta::{self, list_at, str_at};
+use skiff_api::network_policy::NetworkPolicy;
+use skiff_api::status::Status;
+use skiff_routing::restrictions::Restriction;
+use skiff_routing::service_limits;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), Status> {
+    if object.is_null() || !admission.call.info.subresource.is_empty() {
+        return Ok(());
+    }
+    let (kind, old) = (admission.call.kind.clone(), admission.old);
+    let changes = |fields: &[&str]| old.is_none_or(|old| fields.iter().any(|at| old["spec"][at] != object["spec"][at]));
+    let denial = match (kind.group.as_str(), kind.kind.as_str()) {
+        ("", "Service") if changes(&["ports", "externalIPs", "loadBalancerSourceRanges"]) => {
+            let count = |field| list_at(object, &["spec", field]).len();
+            match service_limits::excess(count("ports"), count("externalIPs"), count("loadBalancerSourceRanges")) {
+                None => foreign_address(admission, object).await?,
+                excess => excess,
+            }
+        }
+        ("networking.k8s.io", "NetworkPolicy") if changes(&["ingress", "egress", "policyTypes"]) => {
+            NetworkPolicy::new("", &object["spec"]).excess()
+        }
+        ("networking.k8s.io", "Ingress") => {
+            let annotations = meta::annotations(object).into_iter().flatten();
+            let found = Restriction::find(annotations.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?))));
+            if let Some(restriction) = found
+                && is_own_ingress(admission.state, object).await?
+            {
+                admission.call.warn(restriction.to_string());
+            }
+            None
+        }
+        _ => None,
+    };
+    denial.map_or(Ok(()), |why| Err(admission.forbidden(meta::name(object), &why)))
+}
+
+fn external_ips(service: &Value) -> BTreeSet<IpAddr> {
+    list_at(service, &["spec", "externalIPs"]).iter().filter_map(|ip| ip.as_str()?.parse().ok()).collect()
+}
+
+fn ports(service: &Value) -> BTreeSet<(Option<u64>, &str)> {
+    list_at(service, &["spec", "ports"])
+        .iter()
+        .map(|port| (port["port"].as_u64(), str_at(port, &["protocol"])))
+        .collect()
+}
+
+/// A load balancer's own addresses. Those with a list of ports are nodes' addresses, which all load balancers share.
+fn assigned_ips(service: &Value) -> impl Iterator<Item = IpAddr> {
+    let own = list_at(service, &["status", "loadBalancer", "ingress"]).iter().filter(|one| one["ports"].is_null());
+    own.filter_map(|one| one["ip"].as_str()?.parse().ok())
+}
+
+/// Why a Service may not have an external IP, or a port on one, that this write adds.
+async fn foreign_address(admission: &Admission<'_>, service: &Value) -> Result<Option<String>, Status> {
+    let old = admission.old.unwrap_or(&Value::Null);
+    let (ips, old_ips, own_ports, old_ports) = (external_ips(service), external_ips(old), ports(service), ports(old));
+    if ips.is_empty() {
+        return Ok(None);
+    }
+    let added: BTreeSet<_> = ips.difference(&old_ips).copied().collect();
+    let mut pooled: BTreeSet<_> = admission.state.config.balancer_pool.iter().filter(|ip| added.contains(ip)).collect();
+    let all = admission.state.scan(&keys::prefix_of("", "services")).await?;
+    for other in all.kvs.iter().filter_map(|kv| serde_json::from_slice::<Value>(&kv.value).ok()) {
+        if meta::namespace(&other) == admission.call.key_namespace() {
+            assigned_ips(&other).for_each(|ip| pooled.retain(|one| **one != ip));
+            continue;
+        }
+        let common: Vec<_> = ports(&other).intersection(&own_ports).copied().collect();
+        let has_new_port = common.iter().any(|port| !old_ports.contains(port));
+        let collides = |ip: &IpAddr| !common.is_empty() && ips.contains(ip) && (has_new_port || added.contains(ip));
+        let assigned = assigned_ips(&other).find(|ip| added.contains(ip));
+        if let Some(ip) = assigned.or_else(|| external_ips(&other).into_iter().find(collides)) {
+            let owner = meta::namespace(&other);
+            return Ok(Some(format!(
+                "externalIP {ip} is used by a Service in namespace {owner}; choose another address"
+            )));
+        }
+    }
+    Ok(pooled.first().map(|ip| {
+        format!("externalIP {ip} is in the load balancer pool; request it with loadBalancerClass skiff.dev/pool and loadBalancerIP")
+    }))
+}

@@ -1,0 +1,37 @@
+//! Reports Services that nodes serve only in part, because they exceed [`skiff_routing::service_limits`].
+
+use crate::action::{Action, EventNote};
+use k8s_openapi::api::core::v1::ServiceSpec;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use skiff_routing::service_limits::{ENDPOINT_ENTRIES_MAX, endpoints_per_port, excess};
+use skiff_view::{Key, Resource, View};
+
+/// The API takes no more endpoints in one slice.
+const SLICE_ENDPOINTS_MAX: usize = 1000;
+
+pub(super) fn event(view: &View, key: &Key, spec: &ServiceSpec) -> Option<Action> {
+    fn count<T>(list: &Option<Vec<T>>) -> usize {
+        list.as_ref().map_or(0, Vec::len)
+    }
+    let (ports, slices) = (count(&spec.ports), view.slices_of(key));
+    let has_too_many_endpoints = || {
+        let slices: Vec<EndpointSlice> = slices.iter().map(|one| one.read()).collect();
+        let entries: usize = slices.iter().map(|one| count(&one.ports) * count(&one.endpoints)).sum();
+        let of_one_family = slices.iter().filter(|one| one.address_type == slices[0].address_type);
+        entries > ENDPOINT_ENTRIES_MAX
+            || of_one_family.map(|one| count(&one.endpoints)).sum::<usize>() > endpoints_per_port(ports)
+    };
+    // Most Services are too small to be worth decoding their slices.
+    let may_exceed = ports * slices.len() * SLICE_ENDPOINTS_MAX > ENDPOINT_ENTRIES_MAX;
+    let message = match excess(ports, count(&spec.external_ips), count(&spec.load_balancer_source_ranges)) {
+        Some(why) => format!("nodes do not serve the list that is over its limit: {why}"),
+        None if may_exceed && has_too_many_endpoints() => {
+            format!(
+                "there are too many endpoints for {ports} ports, so each port uses only some of them; split the Service"
+            )
+        }
+        None => return None,
+    };
+    let identity = view.identity_at(&Resource::new("", "v1", "services"), key)?;
+    EventNote::warning(identity, "Service", "TooLarge", message).once(view)
+}

@@ -1,0 +1,160 @@
+//! Host ownership: the one rule by which Ingresses, Gateways and ACME decide which namespace may use a host.
+//!
+//! Claims are taken oldest first. A claim is rejected if an older claim of another namespace names the same host or a wildcard over it, unless that claim shares it.
+//! A claim is as old as its object, or as the edit that added it: an old object cannot be edited to take a younger one's host.
+
+use std::collections::BTreeMap;
+
+/// Written by the API server: `NAME=UNIX_SECONDS,...` for each claim that is younger than its object.
+pub const CLAIMED_AT: &str = "ingress.skiff.dev/claimed-at";
+/// On an Ingress: the namespaces, separated by commas, whose Ingresses may use its hosts. `*` means all.
+pub const SHARE_WITH: &str = "ingress.skiff.dev/share-hosts-with";
+
+/// When an object made each of its claims, in Unix seconds.
+#[derive(Debug, Default)]
+pub struct ClaimTimes<'a> {
+    created: i64,
+    later: BTreeMap<&'a str, i64>,
+}
+
+impl<'a> ClaimTimes<'a> {
+    /// `annotation` is the value of [`CLAIMED_AT`]. It can only make a claim younger, so forging it gains nothing.
+    pub fn new(created: i64, annotation: Option<&'a str>) -> ClaimTimes<'a> {
+        let entry = |text: &'a str| text.rsplit_once('=').and_then(|(name, at)| Some((name, at.parse().ok()?)));
+        ClaimTimes { created, later: annotation.unwrap_or_default().split(',').filter_map(entry).collect() }
+    }
+
+    pub fn since(&self, name: &str) -> i64 {
+        self.later.get(name).map_or(self.created, |at| self.created.max(*at))
+    }
+
+    /// The value of [`CLAIMED_AT`] for these claims; None if none is younger than the object.
+    pub fn annotation<'n>(&self, claims: impl IntoIterator<Item = (&'n str, i64)>) -> Option<String> {
+        let later = claims.into_iter().filter(|(_, at)| *at > self.created);
+        Some(later.map(|(name, at)| format!("{name}={at}")).collect::<Vec<_>>().join(",")).filter(|all| !all.is_empty())
+    }
+}
+
+/// The name of a Gateway listener's claim in [`CLAIMED_AT`]. Ingresses and routes use the bare host.
+pub fn listener_claim(host: &str, port: u64, protocol: &str) -> String {
+    format!("{host}:{port}/{protocol}")
+}
+
+/// The wildcards that cover a host or a narrower wildcard, nearest first.
+pub fn wildcards_over(host: &str) -> impl Iterator<Item = String> {
+    let suffixes = host.match_indices('.').map(move |(at, _)| format!("*{}", &host[at..]));
+    suffixes.filter(move |wildcard| wildcard != host)
+}
+
+/// One object's claim to one host.
+#[derive(Debug, Clone, Copy)]
+pub struct HostClaim<'a> {
+    /// Empty means any host. That claim covers no named host.
+    pub host: &'a str,
+    pub namespace: &'a str,
+    /// A Gateway's wildcard matches any number of labels, an Ingress's exactly one. Only Ingresses share hosts.
+    pub is_gateway: bool,
+    /// The value of [`SHARE_WITH`].
+    pub share_with: &'a str,
+}
+
+struct Owner<'a> {
+    namespace: &'a str,
+    /// The namespace whose rules and certificates the host is served with: that of the wildcard, if it was shared.
+    tenant: &'a str,
+    is_gateway: bool,
+    share_with: Vec<&'a str>,
+}
+
+/// The owners of hosts, built from claims in the order of their age.
+#[derive(Default)]
+pub struct Owners<'a>(BTreeMap<&'a str, Owner<'a>>);
+
+impl<'a> Owners<'a> {
+    /// Grants the next oldest claim and returns the namespace whose host it joins, which is its own unless the host was shared.
+    ///
+    /// # Errors
+    /// The namespace that owns the host.
+    pub fn claim(&mut self, claim: HostClaim<'a>) -> Result<&'a str, &'a str> {
+        let HostClaim { host, namespace, is_gateway, share_with } = claim;
+        let is_guest = |owner: &Owner<'_>| {
+            let mut guests = owner.share_with.iter().flat_map(|list| list.split(',')).map(str::trim);
+            !is_gateway && guests.any(|guest| guest == "*" || guest == namespace)
+        };
+        let tenant = match self.find(host) {
+            None => namespace,
+            Some(owner) if owner.namespace == namespace || is_guest(owner) => owner.tenant,
+            Some(owner) => return Err(owner.namespace),
+        };
+        let owner = self.0.entry(host).or_insert(Owner { namespace, tenant, is_gateway, share_with: Vec::new() });
+        if owner.namespace == namespace {
+            owner.is_gateway |= is_gateway;
+            owner.share_with.extend(Some(share_with).filter(|list| !list.is_empty()));
+        }
+        Ok(tenant)
+    }
+
+    /// The namespace that owns a host, by name or by a wildcard.
+    pub fn owner(&self, host: &str) -> Option<&'a str> {
+        self.find(host).map(|owner| owner.namespace)
+    }
+
+    fn find(&self, host: &str) -> Option<&Owner<'a>> {
+        self.0.get(host).or_else(|| {
+            wildcards_over(host).enumerate().find_map(|(distance, wildcard)| {
+                let is_one_label = distance == 0 && !host.starts_with('*');
+                self.0.get(wildcard.as_str()).filter(|owner| owner.is_gateway || is_one_label)
+            })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each claim is `NAMESPACE HOST [SHARED_WITH]`, oldest first; the namespace `g` has Gateways. Checks the last.
+    fn check(claims: &[&str], expect: Result<&str, &str>) {
+        let mut owners = Owners::default();
+        let outcomes = claims.iter().map(|text| {
+            let words: Vec<_> = text.split(' ').collect();
+            let share_with = words.get(2).copied().unwrap_or_default();
+            owners.claim(HostClaim { namespace: words[0], host: words[1], is_gateway: words[0] == "g", share_with })
+        });
+        assert_eq!(outcomes.collect::<Vec<_>>().pop(), Some(expect), "{claims:?}");
+    }
+
+    #[test]
+    fn older_claim_owns_the_host_and_what_its_wildcard_matches() {
+        check(&["a x.shop", "b x.shop"], Err("a"));
+        check(&["a *.shop", "b x.shop"], Err("a"));
+        check(&["a *.shop", "a x.shop"], Ok("a"));
+        check(&["a *.shop", "b x.y.shop"], Ok("b"));
+        check(&["a *.shop", "b *.y.shop"], Ok("b"));
+        check(&["g *.shop", "b x.y.shop"], Err("g"));
+        check(&["g *.shop", "b *.y.shop"], Err("g"));
+        check(&["a x.shop", "b *.shop", "a x.shop"], Ok("a"));
+        check(&["a x.shop", "b *.shop", "b x.shop"], Err("a"));
+        check(&["a ", "b x.shop"], Ok("b"));
+        check(&["a ", "b "], Err("a"));
+    }
+
+    #[test]
+    fn only_the_owner_shares_a_host() {
+        check(&["a *.shop c,b", "b x.shop"], Ok("a"));
+        check(&["a x.shop *", "b x.shop"], Ok("a"));
+        check(&["a *.shop c", "b x.shop"], Err("a"));
+        check(&["a *.shop *", "b x.shop", "c x.shop"], Err("b"));
+        check(&["a x.shop b", "b x.shop c", "c x.shop"], Err("a"));
+        check(&["a x.shop", "b x.shop *", "c x.shop"], Err("a"));
+        check(&["a *.shop *", "g x.shop"], Err("a"));
+    }
+
+    #[test]
+    fn annotation_cannot_backdate_a_claim() {
+        let times = ClaimTimes::new(10, Some("a=20,b=1,=30,junk"));
+        assert_eq!(["a", "b", "", "c"].map(|name| times.since(name)), [20, 10, 30, 10]);
+        assert_eq!(times.annotation([("a", 20), ("b", 10)]).as_deref(), Some("a=20"));
+        assert_eq!(times.annotation([("b", 10)]), None);
+    }
+}

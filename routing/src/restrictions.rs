@@ -1,0 +1,211 @@
+//! Annotations by which other Ingress controllers restrict access, and which Skiff does not enforce.
+//!
+//! Serving such an Ingress would publish what its author meant to protect, so its routes are denied. The API server's warning, the controller's event and the proxy all use
+//! this list. To implement an annotation, enforce it in the proxy and exempt it in [`scope`].
+
+/// What an unenforced annotation closes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Scope {
+    /// The paths and the default backend of the Ingress.
+    Paths,
+    /// Every path of its hosts, also those of other Ingresses: the original controller applies it to the whole virtual server.
+    Hosts,
+}
+
+/// The annotation prefixes of ingress-nginx, F5 NGINX, Traefik, both HAProxy controllers, OpenShift, Kong, APISIX, Contour, Pomerium, Skipper, Higress, Citrix, ngrok and the
+/// controllers of AWS and Azure. Subdomains count.
+const CONTROLLERS: [&str; 18] = [
+    "ingress.kubernetes.io",
+    "nginx.org",
+    "nginx.com",
+    "traefik.io",
+    "haproxy.org",
+    "haproxy.com",
+    "haproxy-ingress.github.io",
+    "router.openshift.io",
+    "konghq.com",
+    "apisix.apache.org",
+    "projectcontour.io",
+    "pomerium.io",
+    "zalando.org",
+    "higress.io",
+    "citrix.com",
+    "ngrok.com",
+    "bunkerweb.io",
+    "ingress.bluemix.net",
+];
+
+/// Parts of annotation names, compared without case and punctuation. Controllers keep adding variants, so whole names would miss some.
+const FOR_HOSTS: [&str; 10] = [
+    "serversnippet",
+    "streamsnippet",
+    "authtls",
+    "mutualauth",
+    "clientca",
+    "tlsoption",
+    "tlsclientca",
+    "frontendconfigsnippet",
+    "configfrontend",
+    "waf",
+];
+const FOR_PATHS: [&str; 29] = [
+    // Authentication.
+    "auth",
+    "jwt",
+    "oidc",
+    // Client addresses and request methods.
+    "whitelist",
+    "allowlist",
+    "blacklist",
+    "blocklist",
+    "denylist",
+    "inboundcidrs",
+    "securitygroup",
+    "allowed",
+    "blockhttp",
+    "methods",
+    // Free-form configuration, and references to objects that may hold any restriction.
+    "snippet",
+    "configbackend",
+    "middleware",
+    "plugin",
+    "policy",
+    "policies",
+    "skipperfilter",
+    "skipperpredicate",
+    "skipperroutes",
+    "conditions",
+    "routeacl",
+    // Web application firewalls.
+    "modsecurity",
+    "owasp",
+    "appprotect",
+    // Listeners that only an internal network reaches.
+    "useprivateip",
+    "internal",
+];
+/// Names that contain one of the parts above and restrict nothing.
+const HARMLESS: [&str; 9] = [
+    "cors",
+    "sslpolicy",
+    "sslnegotiationpolicy",
+    "referrerpolicy",
+    "securitypolicy",
+    "limitwhitelist",
+    "limitallowlist",
+    "authrealm",
+    "loadbalancerpolicy",
+];
+
+/// What one annotation closes; None if it restricts nothing.
+pub fn scope(key: &str, value: &str) -> Option<Scope> {
+    let (prefix, name) = key.split_once('/')?;
+    let is_of = |domain: &&str| prefix.strip_suffix(domain).is_some_and(|sub| sub.is_empty() || sub.ends_with('.'));
+    if !CONTROLLERS.iter().any(is_of) {
+        return None;
+    }
+    let name: String = name.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect();
+    let has = |parts: &[&str]| parts.iter().any(|part| name.contains(part));
+    match (name.as_str(), value.trim().to_ascii_lowercase().as_str()) {
+        ("scheme" | "routerentrypoints", listeners) => listeners.contains("internal").then_some(Scope::Paths),
+        // Charts render these for a feature that is turned off.
+        (_, "" | "false" | "off" | "none") => None,
+        _ if has(&HARMLESS) => None,
+        (_, ranges) if has(&["whitelist", "allowlist", "inboundcidrs"]) && allows_everybody(ranges) => None,
+        _ if has(&FOR_HOSTS) => Some(Scope::Hosts),
+        _ => has(&FOR_PATHS).then_some(Scope::Paths),
+    }
+}
+
+fn allows_everybody(ranges: &str) -> bool {
+    ranges.split([',', ' ']).any(|range| range == "0.0.0.0/0") && !ranges.contains('!')
+}
+
+/// The widest restriction among an Ingress's annotations.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Restriction<'a> {
+    pub scope: Scope,
+    pub annotation: &'a str,
+}
+
+impl<'a> Restriction<'a> {
+    pub fn find(annotations: impl IntoIterator<Item = (&'a str, &'a str)>) -> Option<Restriction<'a>> {
+        let one = |(annotation, value)| Some(Restriction { scope: scope(annotation, value)?, annotation });
+        annotations.into_iter().filter_map(one).min_by_key(|found| std::cmp::Reverse(found.scope))
+    }
+}
+
+impl std::fmt::Display for Restriction<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let closed = if self.scope == Scope::Hosts { "hosts" } else { "paths" };
+        write!(
+            f,
+            "annotation {} can restrict access and Skiff does not enforce it, so requests for this Ingress's {closed} get 403; remove the annotation to serve them unrestricted, or set an ingressClassName whose controller enforces it",
+            self.annotation
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(expect: Option<Scope>, annotations: &[&str]) {
+        for text in annotations {
+            let text = text.replace("NGINX", "nginx.ingress.kubernetes.io");
+            let (key, value) = text.split_once('=').unwrap_or((&text, "x"));
+            assert_eq!(scope(key, value), expect, "{text}");
+        }
+    }
+
+    #[test]
+    fn access_restrictions_of_common_controllers_are_recognised() {
+        let paths = [
+            "NGINX/whitelist-source-range=192.0.2.1/32",
+            "NGINX/allowlist-source-range",
+            "NGINX/denylist-source-range=0.0.0.0/0",
+            "NGINX/auth-type",
+            "NGINX/auth-url",
+            "NGINX/configuration-snippet",
+            "NGINX/enable-modsecurity=true",
+            "ingress.kubernetes.io/auth-secret",
+            "traefik.ingress.kubernetes.io/router.middlewares",
+            "haproxy.org/allow-list",
+            "haproxy.org/backend-config-snippet",
+            "haproxy-ingress.github.io/oauth",
+            "haproxy.router.openshift.io/ip_whitelist",
+            "konghq.com/plugins",
+            "konghq.com/methods=GET",
+            "nginx.org/basic-auth-secret",
+            "nginx.com/jwt-key",
+            "k8s.apisix.apache.org/blocklist-source-range",
+            "alb.ingress.kubernetes.io/scheme=internal",
+            "ingress.pomerium.io/allowed_users",
+        ];
+        check(Some(Scope::Paths), &paths);
+        let hosts =
+            ["NGINX/server-snippet", "NGINX/auth-tls-secret", "traefik.ingress.kubernetes.io/router.tls.options"];
+        check(Some(Scope::Hosts), &hosts);
+    }
+
+    #[test]
+    fn other_annotations_restrict_nothing() {
+        let open = [
+            "NGINX/rewrite-target",
+            "NGINX/proxy-body-size",
+            "NGINX/cors-allow-origin",
+            "NGINX/cors-allow-methods",
+            "traefik.ingress.kubernetes.io/router.entrypoints=websecure",
+            "NGINX/limit-whitelist",
+            "NGINX/enable-global-auth=false",
+            "NGINX/configuration-snippet= ",
+            "NGINX/whitelist-source-range=0.0.0.0/0, ::/0",
+            "alb.ingress.kubernetes.io/scheme=internet-facing",
+            "alb.ingress.kubernetes.io/ssl-policy",
+            "cert-manager.io/cluster-issuer",
+            "example.com/author",
+            "notnginx.org/auth",
+        ];
+        check(None, &open);
+    }
+}
