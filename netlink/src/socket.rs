@@ -13,8 +13,8 @@ use crate::wire::{self, HEADER, Message};
 
 /// How long the kernel may take for one answer; a commit of nftables waits for all readers, so tens of milliseconds are ordinary.
 const ANSWER_WITHIN_S: i64 = 20;
-/// Room for one batch, which is one datagram.
-const SEND_BYTES_MAX: usize = 16 << 20;
+/// The initial send buffer. A batch is one datagram, so the buffer grows for a larger one.
+const SEND_BYTES: usize = 16 << 20;
 const RECEIVE_BYTES_MAX: usize = 4 << 20;
 /// A dump that the kernel marked as interrupted is read again this often.
 const DUMP_TRIES: u32 = 10;
@@ -105,7 +105,7 @@ impl Socket {
             (ports.map(|port| bind(fd.as_raw_fd(), &NetlinkAddr::new(port, 0))), Err(nix::Error::EADDRINUSE));
         attempts.find(|bound| *bound != taken).unwrap_or(taken).map_err(fail)?;
         setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::new(ANSWER_WITHIN_S, 0)).map_err(fail)?;
-        setsockopt(&fd, sockopt::SndBufForce, &SEND_BYTES_MAX).map_err(fail)?;
+        setsockopt(&fd, sockopt::SndBufForce, &SEND_BYTES).map_err(fail)?;
         setsockopt(&fd, sockopt::RcvBufForce, &RECEIVE_BYTES_MAX).map_err(fail)?;
         // Without these two an error is only a number, and carries the request back with it. Old kernels lack them; the number is enough then.
         for option in [libc::NETLINK_EXT_ACK, libc::NETLINK_CAP_ACK] {
@@ -221,6 +221,9 @@ impl Socket {
         }
         let closing = self.next();
         bytes.extend_from_slice(end.clone().seal(closing));
+        if bytes.len() > SEND_BYTES {
+            setsockopt(&self.fd, sockopt::SndBufForce, &bytes.len()).map_err(|error| Error::new(what, error))?;
+        }
         self.send(what, &bytes)?;
         let mut refusal = None;
         loop {

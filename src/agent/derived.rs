@@ -3,13 +3,13 @@
 //! It is kept, not made anew: what differs between the tables that were taken in last and the newest says which services and nodes to look at, so that a
 //! change costs what it concerns. Nothing here remembers what happened: whatever came between, the same tables lead to the same.
 
-use super::isolation::{Traits, isolation};
+use super::isolation::{Namespace, Traits};
 use super::tables::Tables;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use skiff_manager::supervise;
-use skiff_network::policies::state::{Isolation, Member, Policies};
+use skiff_network::policies::state::{Member, Policies};
 use skiff_network::{Cidr, Peer, Protected, ServiceState, rules};
-use skiff_pods::Key;
+use skiff_pods::{Key, PodEvent};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -28,6 +28,10 @@ pub struct Derived {
     pub announced: BTreeMap<Key, Vec<IpAddr>>,
     /// What holds for the pods of this node.
     pub policies: Policies,
+    /// By pod uid: a warning for each pod whose policies are over a limit.
+    pub policy_warnings: BTreeMap<String, PodEvent>,
+    /// By Service: the addresses in its load balancer's status.
+    assigned: BTreeMap<Key, Vec<IpAddr>>,
     /// The other nodes.
     pub peers: Arc<Vec<Peer>>,
 }
@@ -70,6 +74,8 @@ impl Derived {
             protected: Protected { ranges, ..Protected::default() },
             rules: ServiceState::default(),
             policies: Policies::default(),
+            policy_warnings: BTreeMap::new(),
+            assigned: BTreeMap::new(),
             peers: Arc::default(),
         }
     }
@@ -78,7 +84,8 @@ impl Derived {
     pub fn follow(&mut self, now: &Tables, servers: &[IpAddr]) {
         self.follow_policies(now);
         let mut services = self.taken.services_changed(now);
-        if self.follow_nodes(now, servers) {
+        let is_reassigned = self.follow_assignments(now, &services);
+        if self.follow_nodes(now, servers) || is_reassigned {
             let external = |service: &&Key| now.desired.services.get(service).is_some_and(|s| rules::is_external(s));
             services.extend(now.desired.services.keys().filter(external).cloned());
         }
@@ -107,35 +114,66 @@ impl Derived {
     }
 
     fn follow_policies(&mut self, now: &Tables) {
-        for ((group, _), before, after) in self.taken.peers.differences(&now.peers) {
+        let taken = self.taken.clone();
+        for ((group, _), before, after) in taken.peers.differences(&now.peers) {
             self.policies.change_group(group, &members(before), &members(after));
         }
-        let (before, after) = (&self.taken.desired.pods, &now.desired.pods);
-        let policies = self.taken.policies.differences(&now.policies);
-        let namespaces: BTreeSet<&str> = policies.map(|((namespace, _), ..)| namespace.as_str()).collect();
-        let mut touched: Vec<&Arc<Pod>> = namespaces.iter().flat_map(|namespace| after.namespace(namespace)).collect();
-        for (_, was, is) in before.differences(after) {
-            let gone = was.filter(|was| is.is_none_or(|is| uid(is) != uid(was)));
-            gone.into_iter().for_each(|pod| self.policies.set_pod(uid(pod), None));
-            touched.extend(is);
+        let (before, after) = (&taken.desired.pods, &now.desired.pods);
+        let policies = taken.policies.differences(&now.policies);
+        let mut namespaces: BTreeSet<&str> = policies.map(|((namespace, _), ..)| namespace.as_str()).collect();
+        let input = |pod: &Arc<Pod>| (uid(pod).to_owned(), Traits::of(pod));
+        for ((namespace, _), was, is) in before.differences(after) {
+            if was.map(input) != is.map(input) {
+                namespaces.insert(namespace);
+                if let Some(was) = was {
+                    self.policies.set_pod(uid(was), None);
+                    self.policy_warnings.remove(uid(was));
+                }
+            }
         }
-        // Pods of one template are isolated alike.
-        let mut known: BTreeMap<(&str, Traits), Isolation> = BTreeMap::new();
-        for pod in touched {
-            let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-            let decided = supervise::caught(
-                "pod",
-                &format!("{namespace}/{}", pod.metadata.name.as_deref().unwrap_or_default()),
-                || {
-                    let traits = Traits::of(pod)?;
-                    let same = known.entry((namespace, traits.clone()));
-                    let policies = now.policies.namespace(namespace).map(|policy| &**policy);
-                    Some(same.or_insert_with(|| isolation(&traits, policies)).clone())
-                },
-            );
-            // Of one that nothing can be said of, nothing passes.
-            self.policies.set_pod(uid(pod), decided.ok().flatten());
+        // The pods of a namespace share its limit, so they are decided together, oldest first.
+        for name in namespaces {
+            let mut namespace = Namespace::new(now.policies.namespace(name).map(|policy| &**policy).collect());
+            let mut pods: Vec<_> = after.namespace(name).collect();
+            pods.sort_by_key(|pod| pod.metadata.creation_timestamp.as_ref().map(|at| at.0));
+            pods.into_iter().for_each(|pod| self.isolate(&mut namespace, pod));
         }
+    }
+
+    fn isolate(&mut self, policies: &mut Namespace<'_>, pod: &Pod) {
+        let [namespace, name] =
+            [&pod.metadata.namespace, &pod.metadata.name].map(|text| text.clone().unwrap_or_default());
+        let decided =
+            supervise::caught("pod", &format!("{namespace}/{name}"), || Some(policies.decide(&Traits::of(pod)?)));
+        // Of one that nothing can be said of, nothing passes.
+        let (isolation, problem) = decided.ok().flatten().unzip();
+        self.policies.set_pod(uid(pod), isolation);
+        self.policy_warnings.remove(uid(pod));
+        if let Some(message) = problem.flatten() {
+            let (reason, api_uid) = ("NetworkPolicyTooLarge".into(), pod.metadata.uid.clone().unwrap_or_default());
+            let event =
+                PodEvent { namespace, name, uid: api_uid, warning: true, reason, message, ..PodEvent::default() };
+            self.policy_warnings.insert(uid(pod).to_owned(), event);
+        }
+    }
+
+    /// True when the addresses of load balancers have changed.
+    fn follow_assignments(&mut self, now: &Tables, changed: &BTreeSet<Key>) -> bool {
+        let mut differs = false;
+        for key in changed {
+            let ips: Vec<_> =
+                now.desired.services.get(key).into_iter().flat_map(|one| rules::assigned_ips(one)).collect();
+            differs |= self.assigned.remove(key).unwrap_or_default() != ips;
+            self.assigned.extend((!ips.is_empty()).then(|| (key.clone(), ips)));
+        }
+        if differs {
+            self.protected.assigned.clear();
+            for ((namespace, _), ip) in self.assigned.iter().flat_map(|(key, ips)| ips.iter().map(move |ip| (key, ip)))
+            {
+                self.protected.assigned.entry(*ip).or_default().insert(namespace.clone());
+            }
+        }
+        differs
     }
 
     /// True when other addresses are protected than before.
@@ -163,7 +201,7 @@ impl Derived {
         let addresses = nodes.chain(servers).copied().collect();
         let others = self.nodes.iter().filter(|(name, _)| **name != self.here.node);
         let others = others.flat_map(|(_, place)| place.addresses.iter().copied()).collect();
-        let now = Protected { ranges: self.protected.ranges.clone(), addresses, others };
+        let now = Protected { addresses, others, ..self.protected.clone() };
         let before = std::mem::replace(&mut self.protected, now);
         before != self.protected
     }
@@ -223,7 +261,8 @@ mod tests {
                     _ => json!({"clusterIP": format!("10.43.0.{}", dice(5)), "ports": ports}),
                 };
                 let metadata = json!({"name": name, "namespace": namespace});
-                ("services", namespace, name, json!({"metadata": metadata, "spec": spec}))
+                let status = json!({"loadBalancer": {"ingress": [{"ip": format!("192.0.2.{}", dice(9))}]}});
+                ("services", namespace, name, json!({"metadata": metadata, "spec": spec, "status": status}))
             }
             2 | 3 => {
                 let endpoint = |n| json!({"addresses": [format!("10.42.0.{n}")], "conditions": {"ready": n % 3 != 0}});
@@ -327,6 +366,20 @@ mod tests {
                 direct.apply(&Update { objects: all, is_snapshot: true });
                 assert_eq!((&fed.ingress, &fed.zone), (&direct.ingress, &direct.zone), "{at}");
             }
+        }
+    }
+
+    #[test]
+    fn external_ip_yields_to_a_load_balancer_of_another_namespace() {
+        let (mut tables, mut derived) = (Tables::default(), empty());
+        let spec = json!({"clusterIP": "10.43.0.1", "ports": [{"port": 80}], "externalIPs": ["198.51.100.1"]});
+        let naming = json!({"metadata": {"namespace": "a", "name": "s"}, "spec": spec});
+        let balancer = json!({"metadata": {}, "status": {"loadBalancer": {"ingress": [{"ip": "198.51.100.1"}]}}});
+        for (namespace, service, expect) in [("a", Some(&naming), 1), ("b", Some(&balancer), 0), ("b", None, 1)] {
+            tables.apply(&[object("services", namespace, "s", service)], 1, false);
+            derived.follow(&tables, &[]);
+            let none = ServiceState::default();
+            assert_eq!(none.differences(&derived.rules).next().unwrap().1.unwrap().external_ips.len(), expect);
         }
     }
 }

@@ -123,3 +123,54 @@ fn pods_in_their_nodes_network_are_outside_of_it() {
     let pod = json!({"metadata": {}, "spec": {"hostNetwork": true, "containers": []}});
     assert_eq!(Traits::of(&serde_json::from_value(pod).unwrap()), None);
 }
+
+/// An Ingress or Egress policy with one rule, for the pods with the label `of`.
+fn sized(of: &str, is_egress: bool, [blocks, selectors, numbers, names]: [u32; 4]) -> NetworkPolicy {
+    let blocks = (0..blocks).map(|n| json!({"ipBlock": {"cidr": format!("fd00:{n}::/64")}}));
+    let selectors = (0..selectors).map(|n| json!({"podSelector": {"matchLabels": {of: n.to_string()}}}));
+    let ports =
+        (1..=numbers).map(|n| json!({"port": 2 * n})).chain((0..names).map(|n| json!({"port": format!("p{n}")})));
+    let (peers, ports): (Vec<_>, Vec<_>) = (blocks.chain(selectors).collect(), ports.collect());
+    let (direction, field) = if is_egress { ("egress", "to") } else { ("ingress", "from") };
+    let spec = json!({"podSelector": {"matchLabels": {"of": of}}, "policyTypes": [direction], direction: [{field: peers, "ports": ports}]});
+    NetworkPolicy::new("d", &spec)
+}
+
+fn labelled(of: &str) -> Traits {
+    Traits { labels: [("of".to_owned(), of.to_owned())].into(), ports: Vec::new() }
+}
+
+#[test]
+fn blocks_and_ports_add_up_instead_of_multiplying() {
+    for is_egress in [false, true] {
+        let policy = sized("a", is_egress, [1000, 0, 1000, 0]);
+        let (Isolation { ingress, egress }, problem) = Namespace::new(vec![&policy]).decide(&labelled("a"));
+        let allowed = ingress.or(egress).unwrap();
+        assert_eq!((allowed.lines.len(), allowed.elements(), problem), (1, 2000, None));
+    }
+}
+
+#[test]
+fn huge_policies_stay_within_the_namespace_limit_and_fail_closed() {
+    let (mut seed, mut closed) = (29_u32, 0);
+    let mut size = || {
+        seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+        [1, 3, 300, 1000][(seed >> 30) as usize]
+    };
+    let random = (0..16).map(|n| sized(&n.to_string(), n % 2 == 0, [0; 4].map(|_| size())));
+    let policies: Vec<_> = random.chain((16..22).map(|n| sized(&n.to_string(), false, [0, 300, 300, 0]))).collect();
+    let (mut namespace, mut total) = (Namespace::new(policies.iter().collect()), Size::default());
+    for (n, policy) in policies.iter().enumerate() {
+        let (Isolation { ingress, egress }, problem) = namespace.decide(&labelled(&n.to_string()));
+        let allowed = ingress.or(egress).expect("the pod is isolated");
+        let size = Size { rules: allowed.lines.len(), elements: allowed.elements() };
+        assert!(
+            !size.exceeds(policy.size) && problem.is_some() == allowed.lines.is_empty(),
+            "{n}: {size}, {problem:?}"
+        );
+        closed += usize::from(problem.is_some() && policy.excess().is_none());
+        total = [total, size].into_iter().sum();
+    }
+    assert!(closed > 0 && !total.exceeds(Size::NAMESPACE_MAX), "{closed} closed, {total}");
+    assert_eq!(namespace.decide(&labelled("unselected")), (Isolation::default(), None));
+}

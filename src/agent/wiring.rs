@@ -12,9 +12,9 @@ use futures_util::future::BoxFuture;
 use skiff_network::cni::Plugins;
 use skiff_network::policies::state::Policies;
 use skiff_network::{Cidr, Config, Network, Overlay, Peer, Ranges, ServiceState, Wishes};
-use skiff_pods::{HostPort, PodIdentity, PodNetwork, TokenRequest, TokenSource};
+use skiff_pods::{HostPort, PodEvent, PodIdentity, PodNetwork, Report, TokenRequest, TokenSource};
 use skiff_proto::fleet as pb;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -181,7 +181,8 @@ pub async fn follow(
             }
             pods.hear(&now.desired);
             dataplane.publish(now.clone());
-            if isolated.is_err() || in_force.reach(&network, &derived).await.is_err() {
+            in_force.warn(&link, &derived);
+            if in_force.reach(&network, &derived).await.is_err() || isolated.is_err() {
                 tokio::select! {
                     () = tokio::time::sleep(RETRY) => continue,
                     changed = tables.changed() => if changed.is_err() { return } else { continue },
@@ -235,9 +236,17 @@ struct InForce {
     lacks_routes: bool,
     rules: Option<ServiceState>,
     policies: Option<Policies>,
+    policy_warnings: BTreeMap<String, PodEvent>,
 }
 
 impl InForce {
+    /// Reports the policy warnings that are new.
+    fn warn(&mut self, link: &Link, derived: &Derived) {
+        let new = derived.policy_warnings.iter().filter(|(uid, event)| self.policy_warnings.get(*uid) != Some(event));
+        new.for_each(|(_, event)| link.report(Report::Event(event.clone())));
+        self.policy_warnings.clone_from(&derived.policy_warnings);
+    }
+
     /// Holds this node's pods to their policies; true where these were others before.
     async fn isolate(&mut self, network: &Network, derived: &Derived) -> Result<bool, ()> {
         let others = self.policies.as_ref() != Some(&derived.policies);

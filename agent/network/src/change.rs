@@ -6,7 +6,9 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use skiff_netlink::nft::{Batch, Chain, Data, Expr, Family, Load, REG, REG_1, Verdict};
 use skiff_netlink::octets;
+use skiff_routing::service_limits::ENDPOINTS_WITHOUT_MAP;
 
+use crate::config::Protocol;
 use crate::layout::{self, ENDPOINTS, HOST_PORTS, NODE_PORTS, REFUSE, SERVICE_IPS};
 use crate::program::{Affinity, Element, Line, Program};
 use crate::rules::Endpoint;
@@ -24,9 +26,9 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
         match bodies.map(|body| body.filter(|body| body.plain().is_none())) {
             [None, Some(new)] => {
                 batch.add_chain(&Chain { name: id.to_string(), hook: None });
-                written.push((id.to_string(), &new.lines, false));
+                written.push((id, &new.lines, false));
             }
-            [Some(old), Some(new)] if old.lines != new.lines => written.push((id.to_string(), &new.lines, true)),
+            [Some(old), Some(new)] if old.lines != new.lines => written.push((id, &new.lines, true)),
             [Some(_), None] => dead.push(id.to_string()),
             _ => {}
         }
@@ -43,12 +45,13 @@ pub fn change(batch: &mut Batch, from: &Program, to: &Program) {
     for map in MAPS {
         batch.delete_elements(map, &only_in(&before, &after, map).map(|(key, _)| key).collect::<Vec<_>>());
     }
-    for (name, lines, exists) in written {
+    for (id, lines, exists) in written {
+        let name = id.to_string();
         if exists {
             batch.flush_chain(&name);
         }
         for line in lines {
-            write(batch, &name, line);
+            write(batch, &name, id.protocol(), line);
         }
     }
     for map in MAPS {
@@ -79,7 +82,7 @@ fn differences<'a, K: Ord, V: PartialEq>(
 fn entries(program: &Program, elements: &BTreeSet<&Element>) -> Entries {
     let mut all = Entries::new();
     for &element in elements {
-        let Some(id) = program.claims.get(element).and_then(BTreeSet::first) else { continue };
+        let Some(id) = program.claims.get(element).and_then(|ids| ids.first()) else { continue };
         let plain = program.chains.get(id).and_then(|body| body.plain());
         let chain = plain.map_or_else(|| id.to_string(), |endpoints| layout::one_of(endpoints.len()));
         all.insert(element.clone(), Data::Verdict(Verdict::Goto(chain)));
@@ -101,13 +104,18 @@ fn numbered(endpoints: &[Endpoint]) -> impl Iterator<Item = (Vec<u8>, Data)> {
     (0u32..).map(|nth| nth.to_ne_bytes().to_vec()).zip(endpoints.iter().map(value))
 }
 
-fn write(batch: &mut Batch, chain: &str, line: &Line) {
+fn write(batch: &mut Batch, chain: &str, protocol: Protocol, line: &Line) {
+    // It always matches, but `nft -f` rejects a rule that translates a port without it.
+    let is_protocol = [Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![protocol.number()])];
     match line {
         Line::Balance { endpoints, sticky } => {
-            if let Some(affinity @ Affinity { seconds: 1.., .. }) = sticky {
-                sticky_rules(batch, chain, endpoints, affinity);
+            let remembering = sticky.iter().filter(|affinity| affinity.seconds > 0);
+            let mut rules: Vec<_> = remembering.flat_map(|affinity| sticky_rules(endpoints, affinity)).collect();
+            match endpoints.len() {
+                ..=ENDPOINTS_WITHOUT_MAP => rules.extend(balance_rules(batch.family(), endpoints, sticky.is_some())),
+                _ => rules.push(balance_by_map(batch, endpoints, sticky.is_some())),
             }
-            balance_rule(batch, chain, endpoints, sticky.is_some());
+            rules.iter().for_each(|rule| batch.add_rule(chain, &[&is_protocol[..], rule].concat()));
         }
         Line::From(range, other) => {
             let mut rule = Expr::within(Load::Source, *range, true);
@@ -117,7 +125,7 @@ fn write(batch: &mut Batch, chain: &str, line: &Line) {
         Line::Mark => batch.add_rule(chain, &Expr::add_to_mark(layout::MARK)),
         Line::Host(address, to) => {
             let mut rule = address.map(|address| Expr::address_is(Load::Destination, address)).unwrap_or_default();
-            rule.extend(send_to(*to));
+            rule.extend(is_protocol.into_iter().chain(send_to(*to)));
             batch.add_rule(chain, &rule);
         }
         Line::Drop => batch.add_rule(chain, &[Expr::Verdict(Verdict::Drop)]),
@@ -125,7 +133,7 @@ fn write(batch: &mut Batch, chain: &str, line: &Line) {
     }
 }
 
-fn send_to(to: Endpoint) -> [Expr; 3] {
+pub(crate) fn send_to(to: Endpoint) -> [Expr; 3] {
     let port = Family::of(to.ip).behind(REG_1);
     [
         Expr::Put(REG_1, octets(to.ip)),
@@ -134,28 +142,45 @@ fn send_to(to: Endpoint) -> [Expr; 3] {
     ]
 }
 
-/// A client goes where it was, and a new one where its address says: so all nodes choose alike, and so does a table that was made anew. Those for whom a set has no room
-/// go on to the next rule.
-fn sticky_rules(batch: &mut Batch, chain: &str, endpoints: &[Endpoint], affinity: &Affinity) {
-    let (modulus, hash) = (endpoints.len() as u32, batch.family().behind(REG_1));
+/// A known client goes to its endpoint, and a new or expired one to a random endpoint. A client for which a set has no room goes on to the next rule.
+fn sticky_rules(endpoints: &[Endpoint], affinity: &Affinity) -> Vec<Vec<Expr>> {
     let known = endpoints.iter().map(|to| (to, vec![Expr::InSet(affinity.clients(to), REG_1)]));
-    let chosen =
-        |nth: u32| vec![Expr::Hash { from: REG_1, to: hash, modulus }, Expr::Equal(hash, nth.to_ne_bytes().to_vec())];
-    for (to, condition) in known.chain(endpoints.iter().zip((0..).map(chosen))) {
+    let chosen = |nth| one_in(endpoints.len() as u32 - nth);
+    let rules = known.chain(endpoints.iter().zip((0..).map(chosen))).map(|(to, condition)| {
         let mut rule = vec![Expr::Load(Load::Source, REG_1)];
         rule.extend(condition);
         rule.push(Expr::Load(Load::Source, REG_1));
         rule.push(Expr::Remember { set: affinity.clients(to), from: REG_1, seconds: affinity.seconds });
         rule.extend(send_to(*to));
-        batch.add_rule(chain, &rule);
-    }
+        rule
+    });
+    rules.collect()
 }
 
-fn balance_rule(batch: &mut Batch, chain: &str, endpoints: &[Endpoint], sticky: bool) {
+/// Matches one in so many connections.
+fn one_in(modulus: u32) -> Vec<Expr> {
+    vec![Expr::Random { register: REG_1, modulus }, Expr::Equal(REG_1, vec![0; 4])]
+}
+
+/// A rule for each endpoint. `sticky` chooses by the client's address instead of at random.
+fn balance_rules(family: Family, endpoints: &[Endpoint], sticky: bool) -> impl Iterator<Item = Vec<Expr>> {
+    let (modulus, hash) = (endpoints.len() as u32, family.behind(REG_1));
+    (0..).zip(endpoints).map(move |(nth, to): (u32, _)| {
+        let condition = match (modulus - nth, sticky) {
+            (1, _) => Vec::new(),
+            (left, false) => one_in(left),
+            (_, true) => vec![
+                Expr::Load(Load::Source, REG_1),
+                Expr::Hash { from: REG_1, to: hash, modulus },
+                Expr::Equal(hash, nth.to_ne_bytes().to_vec()),
+            ],
+        };
+        [condition, send_to(*to).into()].concat()
+    })
+}
+
+fn balance_by_map(batch: &mut Batch, endpoints: &[Endpoint], sticky: bool) -> Vec<Expr> {
     const TYPE_INTEGER: u32 = 4;
-    if let [only] = endpoints {
-        return batch.add_rule(chain, &send_to(*only));
-    }
     let elements: Vec<_> = numbered(endpoints).collect();
     let modulus = elements.len() as u32;
     let set =
@@ -168,13 +193,12 @@ fn balance_rule(batch: &mut Batch, chain: &str, endpoints: &[Endpoint], sticky: 
         Expr::LookupAnonymous { set, from: REG[0], to: REG[0] },
         Expr::DestinationNat { address: REG[0], port: batch.family().behind(REG[0]) },
     ]);
-    batch.add_rule(chain, &rule);
+    rule
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Protocol;
     use crate::rules::{Choice, PortKey, ServicePort, ServiceState};
     use std::net::IpAddr;
 

@@ -155,10 +155,8 @@ pub fn one_of(endpoints: usize) -> String {
 
 fn balance(batch: &mut Batch) {
     let (address, behind) = (batch.family().address(), batch.family().behind(REG_1));
-    batch.add_map(&Map {
-        data: Some(Some(joined(&[address, PORT]))),
-        ..set(ENDPOINTS, &[address, PROTOCOL, PORT, NUMBER])
-    });
+    let map = Map { data: Some(Some(joined(&[address, PORT]))), ..set(ENDPOINTS, &[address, PROTOCOL, PORT, NUMBER]) };
+    batch.add_map_with_typeof(&map, &skiff_netlink::nft::typeof_data::random_endpoint(batch.family()));
     for count in 1..=ONE_OF_MAX {
         let name = one_of(count);
         batch.add_chain(&Chain { name: name.clone(), hook: None });

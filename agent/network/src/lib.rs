@@ -4,10 +4,12 @@
 //! - [`rules::ports`] decides, from a watched Service and its EndpointSlices, what the node should do with traffic to it. Pure.
 //! - [`program`] turns that into nftables chains and map elements, [`change`] two such values into the smallest batch between them. Pure.
 //! - [`policies`] holds pods to their NetworkPolicies, in a table of its own.
+//! - `stale_flows` finds conntrack entries that contradict a program; `loopback` serves host ports on loopback addresses.
 //! - `relay` carries out the same program where the kernel has no nftables.
 //! - `stack` is all of that for one family of addresses: a node has one or two. [`probe`] tries the ways to other nodes.
 //! - [`encrypted`] is WireGuard between nodes; [`cni`] has plugins make pods' links.
 //! - `repair` restores what other programs change in the kernel; [`firewall`] lets cluster traffic through the host's firewall.
+//! - `saved` copies the tables to disk, for a restart without a server.
 //! - `fallback` moves a peer to VXLAN when the network drops pod addresses; [`pod_probe`] tests the network from inside a temporary pod.
 //! - [`lease`] hands out pod addresses; [`peers`] decides routes. Pure.
 //!
@@ -26,6 +28,7 @@ pub mod firewall;
 mod host_ports;
 pub mod layout;
 pub mod lease;
+mod loopback;
 mod network;
 mod observed;
 mod parameters;
@@ -41,7 +44,9 @@ mod relay;
 mod repair;
 mod routing;
 pub mod rules;
+mod saved;
 mod stack;
+mod stale_flows;
 
 pub use announce::ANNOUNCE_EVERY;
 pub use config::{Config, HostPort, Overlay, Peer, Protocol, Ranges, Wishes};

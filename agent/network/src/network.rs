@@ -23,7 +23,7 @@ use crate::probe::{self, Passage};
 use crate::routing::Routing;
 use crate::rules::ServiceState;
 use crate::stack::{Attached, Origin, Stack, Wanted};
-use crate::{host_ports, parameters, ranges, relay};
+use crate::{host_ports, parameters, ranges, relay, saved};
 
 /// Within a cluster a connection is answered within this time, or by nobody. Sooner than a client's first repetition (1 s, RFC 6298), so that it
 /// reaches another endpoint.
@@ -60,6 +60,8 @@ pub(crate) struct Inner {
     pub routing: Routing,
     /// Since the last [`Network::settle`] some went away, or may have.
     lost_endpoints: bool,
+    /// The tables may have changed since the repair loop saved them.
+    pub is_unsaved: bool,
 }
 
 impl Network {
@@ -148,6 +150,9 @@ impl Network {
                 Attached { ips: ips.clone(), device: None, is_open: true, host_ports, origin: None },
             );
             inner.stacks.iter_mut().try_for_each(|stack| stack.follow_pod(&uid, &ips, &inner.wanted))?;
+            if some_ports {
+                inner.follow_loopback()?;
+            }
             // Rules that an earlier process left stay until the services are known.
             if some_ports && inner.stacks.iter().all(Stack::is_programmed) {
                 inner.reprogram().map(drop)
@@ -267,6 +272,7 @@ impl Inner {
             announced: Announced::default(),
             routing: Routing::default(),
             lost_endpoints: false,
+            is_unsaved: false,
             config,
         };
         // An earlier version did not.
@@ -278,7 +284,15 @@ impl Inner {
         inner.routing = Routing::start(&mut inner.rt, &inner.config, &inner.uplinks)?;
         for stack in &mut inner.stacks {
             parameters::forward(stack.family, &links)?;
+            // Without running pods the copy is from before a reboot.
+            if inner.wanted.pods.is_empty() {
+                saved::remove(&inner.config.state_dir, stack.family)?;
+            }
+            stack.load(&inner.config.state_dir)?;
             stack.begin(&mut inner.rt, loopback, uplink_device(&inner.uplinks, stack), &inner.wanted)?;
+        }
+        if let Err(error) = inner.follow_loopback() {
+            tracing::warn!("host ports on the loopback are not served: {error:#}");
         }
         Ok(inner)
     }
@@ -377,6 +391,7 @@ impl Inner {
 
     /// Brings the rules of policies in step with the pods that are here, and then admits those that waited for them.
     fn enforce_policies(&mut self) -> Result<()> {
+        self.is_unsaved = true;
         self.stacks.iter_mut().try_for_each(|stack| stack.enforce_policies(&self.wanted))?;
         let is_unheld = |uid: &str| self.stacks[0].policies.cannot_hold(uid);
         for (uid, pod) in self.wanted.pods.iter_mut().filter(|(uid, _)| is_unheld(uid)) {
@@ -426,6 +441,7 @@ impl Inner {
     }
 
     fn reprogram(&mut self) -> Result<bool> {
+        self.is_unsaved = true;
         self.keep_guard()?;
         self.stacks.iter_mut().try_fold(false, |lost, stack| Ok(stack.reprogram(&self.wanted)? || lost))
     }
@@ -433,7 +449,12 @@ impl Inner {
     fn follow_host_ports(&mut self) -> Result<()> {
         let all = self.wanted.pods.iter().map(|(uid, pod)| (uid, &pod.host_ports));
         host_ports::save(&self.config.state_dir, &all.filter(|(_, ports)| !ports.is_empty()).collect())?;
+        self.follow_loopback()?;
         self.reprogram().map(drop)
+    }
+
+    fn follow_loopback(&mut self) -> Result<()> {
+        self.stacks.iter_mut().try_for_each(|stack| stack.follow_loopback(&self.wanted))
     }
 
     fn teardown(&mut self) -> Result<()> {
@@ -446,6 +467,7 @@ impl Inner {
             self.rt.delete_route(route)?;
         }
         self.stacks.iter_mut().try_for_each(|stack| stack.end(&mut self.rt, self.loopback))?;
+        self.stacks.iter().try_for_each(|stack| saved::remove(&self.config.state_dir, stack.family))?;
         host_ports::remove(&self.config.state_dir)
     }
 }

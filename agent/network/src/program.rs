@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -127,10 +127,8 @@ pub struct Program {
     /// From which the chains of services follow.
     services: ServiceState,
     pub(crate) chains: OrdMap<ChainId, Arc<Body>>,
-    /// Which chains an element should lead to; the first has it.
-    pub(crate) claims: OrdMap<Element, BTreeSet<ChainId>>,
-    /// Where connections are sent, by protocol number, and by how many rules.
-    endpoints: OrdMap<(u8, Endpoint), usize>,
+    /// Which chains an element should lead to, sorted; the first has it. There is nearly always one, for which a set would take ten times the memory.
+    pub(crate) claims: OrdMap<Element, Vec<ChainId>>,
     /// The sets of [`Affinity`], and how many rules need each.
     pub(crate) memories: OrdMap<String, usize>,
 }
@@ -171,18 +169,43 @@ impl Program {
         next
     }
 
-    /// Whether connections may be sent to this endpoint.
-    pub fn leads_to(&self, protocol: u8, endpoint: Endpoint) -> bool {
-        self.endpoints.contains_key(&(protocol, endpoint))
+    /// The endpoints to which the table sends a client's new connection: empty if it drops or rejects it, None if it leaves it alone.
+    /// `is_local`: the destination is an address of this node.
+    pub(crate) fn backends(
+        &self,
+        protocol: Protocol,
+        client: IpAddr,
+        to: SocketAddr,
+        is_local: bool,
+    ) -> Option<&[Endpoint]> {
+        let by_port = [NODE_PORTS, HOST_PORTS].map(|map| (map, port_key(protocol, to.port())));
+        let by_port = by_port.into_iter().filter(|(map, _)| is_local && (*map == HOST_PORTS || !to.ip().is_loopback()));
+        let mut elements = [(SERVICE_IPS, address_key(to.ip(), protocol, to.port()))].into_iter().chain(by_port);
+        let lines_of = |id: &ChainId| self.chains.get(id).map(|body| body.lines.iter());
+        let mut lines = lines_of(elements.find_map(|element| self.claims.get(&element)?.first())?)?;
+        loop {
+            match lines.next()? {
+                Line::Host(ip, endpoint) if ip.map_or(!to.ip().is_loopback(), |ip| ip == to.ip()) => {
+                    return Some(std::slice::from_ref(endpoint));
+                }
+                Line::From(range, other) if range.contains(client) => lines = lines_of(other)?,
+                Line::Host(..) | Line::From(..) | Line::Mark => {}
+                last => return Some(last.endpoints()),
+            }
+        }
     }
 
-    /// The protocols of which `later` lacks an endpoint of this program.
-    pub fn losses(&self, later: &Program) -> BTreeSet<u8> {
-        let lost = self.endpoints.diff(&later.endpoints).filter_map(|difference| match difference {
-            DiffItem::Remove((protocol, _), _) => Some(*protocol),
-            _ => None,
-        });
-        lost.collect()
+    /// Whether a UDP chain differs in `later`, and whether any chain has lost an endpoint there.
+    pub(crate) fn changes(&self, later: &Program) -> (bool, bool) {
+        let endpoints = |body: &Body| body.lines.iter().flat_map(Line::endpoints).copied().collect::<BTreeSet<_>>();
+        self.chains.diff(&later.chains).fold((false, false), |(udp, lost), difference| {
+            let (id, loses) = match difference {
+                DiffItem::Add(id, _) => (id, false),
+                DiffItem::Update { old: (id, old), new: (_, new) } => (id, !endpoints(old).is_subset(&endpoints(new))),
+                DiffItem::Remove(id, old) => (id, !endpoints(old).is_empty()),
+            };
+            (udp || id.protocol() == Protocol::Udp, lost || loses)
+        })
     }
 
     /// The services' addresses, once for each port.
@@ -197,27 +220,23 @@ impl Program {
         if before.as_deref() == body.as_ref() {
             return;
         }
-        let protocol = id.protocol().number();
         if let Some(before) = before {
             for element in &before.elements {
                 let claims = self.claims.entry(element.clone()).or_default();
-                claims.remove(&id);
+                claims.retain(|other| *other != id);
                 if claims.is_empty() {
                     self.claims.remove(element);
                 }
-            }
-            for endpoint in before.lines.iter().flat_map(Line::endpoints) {
-                uncount(&mut self.endpoints, (protocol, *endpoint));
             }
             before.lines.iter().flat_map(Line::memories).for_each(|name| uncount(&mut self.memories, name));
             self.chains.remove(&id);
         }
         if let Some(body) = body {
             for element in &body.elements {
-                self.claims.entry(element.clone()).or_default().insert(id.clone());
-            }
-            for endpoint in body.lines.iter().flat_map(Line::endpoints) {
-                *self.endpoints.entry((protocol, *endpoint)).or_default() += 1;
+                let claims = self.claims.entry(element.clone()).or_insert_with(|| Vec::with_capacity(1));
+                if let Err(at) = claims.binary_search(&id) {
+                    claims.insert(at, id.clone());
+                }
             }
             body.lines.iter().flat_map(Line::memories).for_each(|name| *self.memories.entry(name).or_default() += 1);
             self.chains.insert(id, Arc::new(body));

@@ -20,14 +20,17 @@ use crate::config::Overlay;
 use crate::network::{self, Inner, Network, if_alive};
 use crate::observed::{Observed, Repairs, summary};
 use crate::pods::{self, Wire};
+use crate::saved::Copies;
 use crate::stack::Attached;
-use crate::{encrypted, layout, parameters, policies};
+use crate::{encrypted, layout, loopback, parameters, policies};
 
 const PERIOD: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(1);
 /// The pause after a pass is a few times its duration, within these bounds. It batches bursts and limits the CPU share.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The pause after saving the tables is at least this many times the duration of reading them.
+const SAVE_PAUSE_FACTOR: u32 = 100;
 /// Beyond this many repairs in a minute, another program is undoing them, and logging stops for the rest of that minute.
 const LOGGED_PER_MINUTE: u32 = 30;
 
@@ -41,7 +44,7 @@ impl Network {
 }
 
 fn run(inner: &Weak<Mutex<Inner>>, mut monitor: Monitor, on_repair: &dyn Fn(String)) {
-    let (mut damaged, mut due) = (BTreeSet::new(), Instant::now());
+    let (mut damaged, mut due, mut save_due) = (BTreeSet::new(), Instant::now(), Instant::now());
     let mut log = Log { since: Instant::now(), count: 0, failure: String::new() };
     loop {
         let changes = monitor.wait(due.saturating_duration_since(Instant::now()));
@@ -63,7 +66,28 @@ fn run(inner: &Weak<Mutex<Inner>>, mut monitor: Monitor, on_repair: &dyn Fn(Stri
         }
         log.write(&repairs, compared, on_repair);
         std::thread::sleep((4 * began.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX));
+        if damaged.is_empty() && Instant::now() >= save_due {
+            save_due = save(inner).unwrap_or(save_due);
+        }
     }
+}
+
+/// Saves the tables if they have changed, and returns the earliest time for the next copy. The disk is written without the lock.
+fn save(inner: &Weak<Mutex<Inner>>) -> Option<Instant> {
+    let began = Instant::now();
+    let read = |inner: &mut Inner| {
+        std::mem::take(&mut inner.is_unsaved).then(|| {
+            let (mut copies, dir) = (Copies::default(), &inner.config.state_dir);
+            std::fs::create_dir_all(dir)?;
+            inner.stacks.iter_mut().try_for_each(|stack| stack.copy(dir, &mut copies)).map(|()| copies)
+        })
+    };
+    let copies = if_alive(inner, read)??;
+    let next = began + (SAVE_PAUSE_FACTOR * began.elapsed()).max(PERIOD / 2);
+    if let Err(error) = copies.and_then(Copies::write) {
+        tracing::warn!("cannot save a copy of the nftables tables: {error:#}");
+    }
+    Some(next)
 }
 
 struct Log {
@@ -111,7 +135,7 @@ impl Inner {
             None => String::new(),
         };
         // The tables that drop packets come first.
-        for name in guard.into_iter().chain([policies::TABLE, layout::TABLE]) {
+        for name in guard.into_iter().chain([policies::TABLE, layout::TABLE, loopback::TABLE]) {
             for stack in &mut self.stacks {
                 let table = Table::new(stack.family, name);
                 if !(damaged.remove(&table) || changes.overrun || changes.tables.contains(&table)) {
@@ -119,6 +143,7 @@ impl Inner {
                 }
                 let outcome = match name {
                     layout::TABLE => stack.restore(&self.wanted),
+                    loopback::TABLE => stack.restore_loopback(&self.wanted),
                     policies::TABLE => stack.restore_policies(&self.wanted),
                     _ => encrypted::guard(&self.config),
                 };

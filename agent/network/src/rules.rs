@@ -3,22 +3,26 @@
 //! The rules of choice are Kubernetes' ("Virtual IPs and Service Proxies" in its reference): endpoints that are ready; when there is none, those
 //! that still serve while they terminate; a `Local` traffic policy keeps to endpoints on this node, and drops when it has none here.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service, ServicePort as SpecPort};
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServicePort as SpecPort};
 use k8s_openapi::api::discovery::v1::{Endpoint as SliceEndpoint, EndpointSlice};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use skiff_netlink::Cidr;
 use skiff_netlink::nft::Family;
+use skiff_routing::service_limits::{ENDPOINT_ENTRIES_MAX, PORTS_MAX, endpoints_per_port, fits};
 
 use crate::config::Protocol;
 
 /// Clients are remembered for services with so many endpoints times ports at most: each is a set in every node's kernel.
 const REMEMBERED_MAX: usize = 256;
+/// A Service or an EndpointSlice with one of these labels gets no rules. Source: Kubernetes documentation, "Well-Known Labels".
+const NOT_PROXIED: [&str; 2] = ["service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"];
 
 /// Names one port of one service.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -95,6 +99,21 @@ pub struct Choice {
     pub elsewhere: bool,
 }
 
+impl Choice {
+    /// Keeps at most so many endpoints of each family, counted from an offset.
+    fn limited(self, most: usize, offset: usize) -> Choice {
+        let (four, six): (Vec<_>, Vec<_>) = self.endpoints.into_iter().partition(|one| one.ip.is_ipv4());
+        let endpoints = [four, six].into_iter().flat_map(|mut all| {
+            if all.len() > most {
+                let first = offset % all.len();
+                all.rotate_left(first);
+            }
+            all.into_iter().take(most)
+        });
+        Choice { endpoints: endpoints.collect(), elsewhere: self.elsewhere }
+    }
+}
+
 /// All service ports of the cluster, decided for one node. A copy shares with it what did not change.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServiceState {
@@ -111,6 +130,8 @@ pub struct Protected {
     pub addresses: BTreeSet<IpAddr>,
     /// The other nodes: what a load balancer leads to one of them is served there.
     pub others: BTreeSet<IpAddr>,
+    /// The addresses in the status of load balancers, and the namespaces that they are assigned to.
+    pub assigned: BTreeMap<IpAddr, BTreeSet<String>>,
 }
 
 impl Protected {
@@ -136,7 +157,8 @@ impl ServiceState {
         let known = self.ports.range(first..).map(|(key, _)| key);
         let known: Vec<_> =
             known.take_while(|key| key.namespace == namespace && key.service == service).cloned().collect();
-        for gone in known.iter().filter(|key| !ports.iter().any(|(kept, _)| kept == *key)) {
+        let kept: BTreeSet<_> = ports.iter().map(|(key, _)| key).collect();
+        for gone in known.iter().filter(|key| !kept.contains(key)) {
             self.ports.remove(gone);
         }
         for (key, port) in ports {
@@ -163,60 +185,103 @@ impl ServiceState {
 }
 
 /// What a node should do with traffic to a service, whose slices these are. Headless services and services of other kinds of address have no ports here, and
-/// external addresses that are `protected` are left out.
+/// external addresses that are `protected` are left out. The result stays within [`skiff_routing::service_limits`].
 pub fn ports(
     service: &Service,
     slices: &[Arc<EndpointSlice>],
     here: &Here,
     protected: &Protected,
 ) -> Vec<(PortKey, ServicePort)> {
-    let Some(spec) = &service.spec else { return Vec::new() };
+    let Some(spec) = service.spec.as_ref().filter(|_| is_proxied(&service.metadata)) else { return Vec::new() };
     let cluster_ips = cluster_ips(service);
     if spec.type_.as_deref() == Some("ExternalName") || cluster_ips.is_empty() {
         return Vec::new();
     }
-    let external_ips: Vec<_> = external_ips(service).filter(|ip| protected.leaves(*ip, false)).collect();
-    let allowed = spec.load_balancer_source_ranges.as_deref().and_then(allowed);
+    let count = spec.ports.as_ref().map_or(0, Vec::len);
+    let external = External::of(service, count, protected);
     let keep_client = spec.external_traffic_policy.as_deref() == Some("Local");
     let inside_local = spec.internal_traffic_policy.as_deref() == Some("Local");
     let seconds = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
     let sticky =
         (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| seconds.unwrap_or(10_800).unsigned_abs());
     let endpoints: usize = slices.iter().map(|slice| slice.endpoints.as_ref().map_or(0, Vec::len)).sum();
-    let is_vast = endpoints * spec.ports.as_ref().map_or(0, Vec::len) > REMEMBERED_MAX;
-    let sticky = sticky.map(|seconds| if is_vast { 0 } else { seconds });
+    let sticky = sticky.map(|seconds| if endpoints * count > REMEMBERED_MAX { 0 } else { seconds });
     let preferred = match spec.traffic_distribution.as_deref() {
         Some("PreferSameNode") => Distance::Node,
         Some("PreferSameZone" | "PreferClose") => Distance::Zone,
         _ => Distance::Cluster,
     };
-    spec.ports
-        .iter()
-        .flatten()
-        .filter_map(|port| {
-            let protocol = Protocol::named(port.protocol.as_deref())?;
-            let key = PortKey {
-                namespace: service.metadata.namespace.clone().unwrap_or_default(),
-                service: service.metadata.name.clone().unwrap_or_default(),
-                protocol,
-                port: number(port.port)?,
-            };
-            let candidates = candidates(slices, port, protocol, here);
-            let given = balancer_ips(service, port.port, protocol).filter(|ip| protected.leaves(*ip, true));
-            let decided = ServicePort {
-                cluster_ips: cluster_ips.clone(),
-                external_ips: external_ips.clone(),
-                balancer_ips: given.collect(),
-                allowed: allowed.clone(),
-                node_port: port.node_port.and_then(number),
-                sticky,
-                inside: choose(&candidates, inside_local, preferred),
-                outside: choose(&candidates, keep_client, preferred),
-                keep_client,
-            };
-            Some((key, decided))
-        })
-        .collect()
+    let proxied: Vec<_> = slices.iter().filter(|slice| is_proxied(&slice.metadata)).cloned().collect();
+    let mut by_port = candidates(&proxied, here, |_| true);
+    let decide = |port: &SpecPort| {
+        let protocol = Protocol::named(port.protocol.as_deref())?;
+        let key = PortKey {
+            namespace: service.metadata.namespace.clone().unwrap_or_default(),
+            service: service.metadata.name.clone().unwrap_or_default(),
+            protocol,
+            port: number(port.port)?,
+        };
+        let name = (port.name.clone().unwrap_or_default(), protocol);
+        let candidates = by_port.remove(&name).unwrap_or_default();
+        // Ports spread over all endpoints, unless a client is to find the same one at each.
+        let offset = if sticky.is_some() { 0 } else { key.port.into() };
+        let choice = |local| choose(&candidates, local, preferred).limited(endpoints_per_port(count), offset);
+        let decided = ServicePort {
+            cluster_ips: cluster_ips.clone(),
+            external_ips: external.named.clone(),
+            balancer_ips: external.balancer_ips(port.port, protocol),
+            allowed: external.allowed.clone(),
+            node_port: port.node_port.and_then(number),
+            sticky,
+            inside: choice(inside_local),
+            outside: choice(keep_client),
+            keep_client,
+        };
+        Some((key, decided))
+    };
+    spec.ports.iter().flatten().take(PORTS_MAX).filter_map(decide).collect()
+}
+
+fn is_proxied(metadata: &ObjectMeta) -> bool {
+    metadata.labels.as_ref().is_none_or(|labels| !NOT_PROXIED.iter().any(|label| labels.contains_key(*label)))
+}
+
+/// The ports of one load balancer address; None means all.
+type PortSet = Option<BTreeSet<(i32, Protocol)>>;
+
+/// A Service's addresses outside the cluster. A list over its limit is treated as empty, which for source ranges admits nobody.
+struct External {
+    named: Vec<IpAddr>,
+    balancer: Vec<(IpAddr, PortSet)>,
+    allowed: Option<Vec<Cidr>>,
+}
+
+impl External {
+    fn of(service: &Service, ports: usize, protected: &Protected) -> External {
+        fn limited<T>(ports: usize, list: Vec<T>) -> Vec<T> {
+            if fits(ports, list.len()) { list } else { Vec::new() }
+        }
+        let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
+        let is_own = |ip: &IpAddr| protected.assigned.get(ip).is_none_or(|owners| owners.contains(namespace));
+        let mut named = limited(ports, external_ips(service).collect());
+        named.retain(|ip| protected.leaves(*ip, false) && is_own(ip));
+        let given = balancer(service).filter_map(|given| {
+            let ip = given.ip.as_ref()?.parse().ok().filter(|ip| protected.leaves(*ip, true))?;
+            let listed = given.ports.as_ref().filter(|ports| !ports.is_empty()).map(|ports| {
+                let working = ports.iter().filter(|one| one.error.is_none());
+                working.filter_map(|one| Some((one.port, Protocol::named(Some(&one.protocol))?))).collect()
+            });
+            Some((ip, listed))
+        });
+        let ranges = service.spec.as_ref().and_then(|spec| spec.load_balancer_source_ranges.as_deref());
+        let allowed = ranges.and_then(allowed).map(|ranges| limited(ports, ranges));
+        External { named, balancer: limited(ports, given.collect()), allowed }
+    }
+
+    fn balancer_ips(&self, port: i32, protocol: Protocol) -> Vec<IpAddr> {
+        let has_port = |ports: &PortSet| ports.as_ref().is_none_or(|ports| ports.contains(&(port, protocol)));
+        self.balancer.iter().filter(|(_, ports)| has_port(ports)).map(|(ip, _)| *ip).collect()
+    }
 }
 
 /// Who may come to a load balancer; None where no range is named.
@@ -226,9 +291,9 @@ fn allowed(ranges: &[String]) -> Option<Vec<Cidr>> {
 
 /// The port at which load balancers ask whether this node has endpoints of a service (`healthCheckNodePort`), and how many ready ones it has.
 pub fn health(service: &Service, slices: &[Arc<EndpointSlice>], here: &Here) -> Option<(u16, usize)> {
+    let spec = service.spec.as_ref().filter(|_| is_proxied(&service.metadata))?;
     // Earlier servers took any number here: no Service gets a port of the machine by that.
-    let port =
-        number(service.spec.as_ref()?.health_check_node_port?).filter(|port| (30_000..=32_767).contains(port))?;
+    let port = number(spec.health_check_node_port?).filter(|port| (30_000..=32_767).contains(port))?;
     let all =
         slices.iter().flat_map(|slice| slice.endpoints.iter().flatten()).filter_map(|one| candidate(one, 0, here));
     let ready = all.filter(|one| one.ready && one.distance == Distance::Node).map(|one| one.at.ip);
@@ -260,29 +325,22 @@ fn balancer(service: &Service) -> impl Iterator<Item = &LoadBalancerIngress> {
     balancer.flat_map(|balancer| balancer.ingress.iter().flatten())
 }
 
-/// The addresses of a load balancer for which a node may answer.
-pub fn announceable(service: &Service, protected: &Protected) -> Vec<IpAddr> {
-    balancer(service)
-        .filter_map(|given| given.ip.as_ref()?.parse().ok())
-        .filter(|ip| protected.leaves(*ip, false))
-        .collect()
+/// The addresses in a load balancer's status.
+pub fn assigned_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
+    balancer(service).filter_map(|given| given.ip.as_ref()?.parse().ok())
 }
 
-/// The addresses at which a load balancer has a port of a service. One that names no ports has them all.
-fn balancer_ips(service: &Service, port: i32, protocol: Protocol) -> impl Iterator<Item = IpAddr> {
-    let has_port = move |given: &&LoadBalancerIngress| {
-        let is_it = |status: &PortStatus| {
-            status.port == port && status.error.is_none() && Protocol::named(Some(&status.protocol)) == Some(protocol)
-        };
-        given.ports.as_ref().is_none_or(|ports| ports.is_empty() || ports.iter().any(is_it))
-    };
-    balancer(service).filter(has_port).filter_map(|given| given.ip.as_ref()?.parse().ok())
+/// The addresses of a load balancer for which a node may answer.
+pub fn announceable(service: &Service, protected: &Protected) -> Vec<IpAddr> {
+    assigned_ips(service).filter(|ip| protected.leaves(*ip, false)).collect()
 }
 
 /// Where a connection to a port of a service may be sent, for who goes there without its address.
 pub fn endpoints(port: &SpecPort, slices: &[Arc<EndpointSlice>]) -> Vec<Endpoint> {
     let Some(protocol) = Protocol::named(port.protocol.as_deref()) else { return Vec::new() };
-    let all = choose(&candidates(slices, port, protocol, &Here::default()), false, Distance::Cluster).endpoints;
+    let name = port.name.clone().unwrap_or_default();
+    let found = candidates(slices, &Here::default(), |offered| offered == name).remove(&(name, protocol));
+    let all = choose(&found.unwrap_or_default(), false, Distance::Cluster).endpoints;
     // A pod with two addresses is one endpoint.
     let (four, six): (Vec<_>, Vec<_>) = all.into_iter().partition(|endpoint| endpoint.ip.is_ipv4());
     if four.is_empty() { six } else { four }
@@ -296,6 +354,7 @@ enum Distance {
     Cluster,
 }
 
+#[derive(Clone, Copy)]
 struct Candidate {
     at: Endpoint,
     ready: bool,
@@ -304,18 +363,27 @@ struct Candidate {
     distance: Distance,
 }
 
-fn candidates(slices: &[Arc<EndpointSlice>], port: &SpecPort, protocol: Protocol, here: &Here) -> Vec<Candidate> {
-    let wanted = port.name.as_deref().unwrap_or_default();
-    let mut found = Vec::new();
+/// The endpoints of the wanted ports, by name and protocol. Over [`ENDPOINT_ENTRIES_MAX`], each slice contributes its share, ready and near endpoints first.
+fn candidates(
+    slices: &[Arc<EndpointSlice>],
+    here: &Here,
+    is_wanted: impl Fn(&str) -> bool,
+) -> BTreeMap<(String, Protocol), Vec<Candidate>> {
+    let entries = |slice: &Arc<EndpointSlice>| {
+        slice.ports.as_ref().map_or(0, Vec::len) * slice.endpoints.as_ref().map_or(0, Vec::len)
+    };
+    let total = slices.iter().map(entries).sum::<usize>().max(ENDPOINT_ENTRIES_MAX);
+    let mut found = BTreeMap::<_, Vec<_>>::new();
     for slice in slices.iter().filter(|slice| slice.address_type != "FQDN") {
-        let ports = slice.ports.iter().flatten().filter(|offered| {
-            offered.name.as_deref().unwrap_or_default() == wanted
-                && Protocol::named(offered.protocol.as_deref()) == Some(protocol)
-        });
-        for at in ports.filter_map(|offered| offered.port.and_then(number)) {
-            for endpoint in slice.endpoints.iter().flatten() {
-                found.extend(candidate(endpoint, at, here));
-            }
+        let mut all: Vec<_> = slice.endpoints.iter().flatten().filter_map(|one| candidate(one, 0, here)).collect();
+        all.sort_by_key(|one| (!one.ready, !one.serving, one.distance));
+        all.truncate((all.len() * ENDPOINT_ENTRIES_MAX / total).max(1));
+        for offered in slice.ports.iter().flatten() {
+            let name = offered.name.as_deref().unwrap_or_default();
+            let usable = Protocol::named(offered.protocol.as_deref()).zip(offered.port.and_then(number));
+            let Some((protocol, port)) = usable.filter(|_| is_wanted(name)) else { continue };
+            let at_port = all.iter().map(|one| Candidate { at: Endpoint { port, ..one.at }, ..*one });
+            found.entry((name.to_owned(), protocol)).or_default().extend(at_port);
         }
     }
     found
@@ -456,6 +524,7 @@ mod tests {
             ranges: vec!["10.42.0.0/16".parse().unwrap(), "10.43.0.0/16".parse().unwrap()],
             addresses: [1, 2].map(|n| IpAddr::from([192, 0, 2, n])).into(),
             others: [IpAddr::from([192, 0, 2, 2])].into(),
+            assigned: [(8, "d"), (9, "e")].map(|(n, owner)| ([192, 0, 2, n].into(), [owner.into()].into())).into(),
         };
         let check = |ip: &str, named: bool, given: bool| {
             let service = |spec: &str, status: &str| {
@@ -470,6 +539,8 @@ mod tests {
             assert_eq!((by_spec, by_status), (named, given), "{ip}");
         };
         check("198.51.100.7", true, true);
+        check("192.0.2.8", true, true);
+        check("192.0.2.9", false, true);
         check("10.43.0.1", false, false);
         check("10.43.0.10", false, false);
         check("10.42.1.5", false, false);
@@ -518,5 +589,54 @@ mod tests {
         let headless =
             service(r#"{"metadata":{"name":"web","namespace":"d"},"spec":{"clusterIP":"None","ports":[{"port":80}]}}"#);
         assert!(ports(&headless, &[], &Here::node("n1"), &Protected::default()).is_empty());
+    }
+
+    #[test]
+    fn labels_opt_out_of_proxying() {
+        for label in NOT_PROXIED {
+            let mut web =
+                service(r#"{"metadata":{},"spec":{"clusterIP":"10.43.0.9","ports":[{"name":"http","port":80}]}}"#);
+            let (labels, mut labelled) = (Some([(label.to_owned(), String::new())].into()), slice(A));
+            Arc::make_mut(&mut labelled).metadata.labels.clone_from(&labels);
+            let decide =
+                |web: &Service| ports(web, &[labelled.clone(), slice(B)], &Here::node("n1"), &Protected::default());
+            assert_eq!(ips(&decide(&web)[0].1.inside), ["10.42.2.2:8080"], "{label}");
+            web.metadata.labels = labels;
+            assert_eq!(decide(&web), [], "{label}");
+        }
+    }
+
+    #[test]
+    fn huge_services_give_bounded_rules() {
+        use serde_json::json;
+        use skiff_routing::service_limits::EXTERNAL_ENTRIES_MAX;
+        let mut seed = 29_u32;
+        let mut size = || {
+            seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+            [1, 20, 700, 1000][(seed >> 30) as usize]
+        };
+        let addresses = |first: u32, count: u32| (0..count).map(move |n| IpAddr::V4((first + n).into()).to_string());
+        for [count, named, given, ranges, pods] in
+            std::iter::once([700; 5]).chain((0..8).map(|_| [0; 5].map(|_| size())))
+        {
+            let list: Vec<_> = (1..=count).map(|n| json!({"name": format!("p{n}"), "port": n})).collect();
+            let spec = json!({"clusterIP": "10.43.0.9", "ports": list, "externalIPs": addresses(0xc612_0000, named).collect::<Vec<_>>(),
+                "loadBalancerSourceRanges": addresses(0xc613_0000, ranges).map(|ip| ip + "/32").collect::<Vec<_>>()});
+            let status: Vec<_> = addresses(0xc612_8000, given).map(|ip| json!({"ip": ip})).collect();
+            let web = json!({"metadata": {}, "spec": spec, "status": {"loadBalancer": {"ingress": status}}});
+            let pods: Vec<_> = addresses(0x0a2a_0000, pods).map(|ip| json!({"addresses": [ip]})).collect();
+            let slice = json!({"metadata": {}, "addressType": "IPv4", "ports": list, "endpoints": pods});
+            let slices = [Arc::new(serde_json::from_value(slice).unwrap())];
+            let all = ports(&service(&web.to_string()), &slices, &Here::node("n1"), &Protected::default());
+            let sum = |of: fn(&ServicePort) -> usize| all.iter().map(|(_, port)| of(port)).sum::<usize>();
+            let expect =
+                |list: u32| Some((count * list) as usize).filter(|all| *all <= EXTERNAL_ENTRIES_MAX).unwrap_or(0);
+            let found = [sum(|port| port.external_ips.len()), sum(|port| port.balancer_ips.len())];
+            assert_eq!(found, [expect(named), expect(given)]);
+            assert_eq!(sum(|port| port.allowed.as_ref().unwrap().len()), expect(ranges));
+            assert!(sum(|port| port.inside.endpoints.len()) <= ENDPOINT_ENTRIES_MAX);
+            assert!(sum(|port| usize::from(port.outside.endpoints.len() > 16)) <= 512, "nftables maps");
+            assert_eq!(sum(|port| port.inside.endpoints.len().min(1)), count as usize, "the cluster IP keeps working");
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use skiff_netlink::conntrack::{self, Among};
@@ -15,12 +15,15 @@ use crate::change::change;
 use crate::config::{Config, HostPort, Ranges, Wishes, inner_address};
 use crate::layout::{self, OWN_ADDRESSES, OWN_PODS, OWN_SOURCES, TABLE};
 use crate::lease::Pool;
+use crate::loopback;
 use crate::observed::{Observed, Repairs};
 use crate::pods::{self, PROTOCOL};
 use crate::policies::Enforced;
 use crate::program::Program;
 use crate::relay::Relay;
-use crate::rules::{Endpoint, ServiceState};
+use crate::rules::ServiceState;
+use crate::saved::{self, Copies};
+use crate::stale_flows::StaleFlows;
 
 /// What the tables are made from, whatever their family.
 #[derive(Debug, Default)]
@@ -70,12 +73,14 @@ pub struct Stack {
     programmed: Option<Program>,
     /// A snapshot of the table that an earlier process left, until this one replaces it.
     inherited: Option<Batch>,
+    /// The pod addresses and host ports in the table `skiff-loopback`; None when that is not known.
+    loopback_ports: Option<Vec<(IpAddr, HostPort)>>,
 }
 
 /// Who carries out the program.
 #[derive(Debug)]
 enum Engine {
-    Kernel { nft: Nft, conntrack: Socket },
+    Kernel { nft: Nft, conntrack: Socket, rt: Rt },
     Relay(Box<Relay>),
 }
 
@@ -86,7 +91,7 @@ impl Stack {
         let node_ip = config.node_ips.iter().copied().find(|ip| family.has(*ip)).unwrap_or(inner_address(ranges.pods));
         let dns_ip = config.dns_ip.filter(|ip| family.has(*ip));
         let engine = match Nft::open_if_there()? {
-            Some(nft) => Engine::Kernel { nft, conntrack: Socket::netfilter()? },
+            Some(nft) => Engine::Kernel { nft, conntrack: Socket::netfilter()?, rt: Rt::open()? },
             None => Engine::Relay(Box::new(Relay::start(node_ip, dns_ip)?)),
         };
         Ok(Stack {
@@ -101,11 +106,32 @@ impl Stack {
             engine,
             programmed: None,
             inherited: None,
+            loopback_ports: None,
         })
     }
 
     pub fn relays(&self) -> bool {
         matches!(self.engine, Engine::Relay(_))
+    }
+
+    /// Loads the tables that an earlier process saved in `dir`, if they are missing from the kernel. Call it before [`Stack::begin`].
+    pub fn load(&mut self, dir: &Path) -> Result<()> {
+        let Engine::Kernel { nft, .. } = &mut self.engine else { return Ok(()) };
+        if !nft.has_table(self.family, TABLE)? {
+            if let Err(error) = saved::restore(nft, dir, self.family) {
+                tracing::warn!("rules are missing until a server is reached: {error:#}");
+            }
+            self.policies = Enforced::open(self.family)?;
+        }
+        Ok(())
+    }
+
+    /// Adds the tables to `copies`, once this process has programmed them.
+    pub fn copy(&mut self, dir: &Path, copies: &mut Copies) -> Result<()> {
+        match &mut self.engine {
+            Engine::Kernel { nft, .. } if self.programmed.is_some() => copies.read(nft, dir, self.family),
+            _ => Ok(()),
+        }
     }
 
     /// Gives the node its own addresses and routes, and a table unless an earlier process left one.
@@ -117,7 +143,18 @@ impl Stack {
         self.routes(loopback, uplink).try_for_each(|route| rt.add_route(&route))?;
         let Engine::Kernel { nft, .. } = &mut self.engine else { return Ok(()) };
         self.inherited = nft.snapshot(&Table::new(self.family, TABLE))?;
-        if self.inherited.is_some() { Ok(()) } else { self.rebuild(wanted) }
+        if self.inherited.is_none() {
+            return self.rebuild(wanted);
+        }
+        // A saved table may lack the newest pods.
+        self.admit_open_pods(wanted)
+    }
+
+    fn admit_open_pods(&mut self, wanted: &Wanted) -> Result<()> {
+        let open = self.pods(wanted).filter(|(.., pod)| pod.is_open).flat_map(|(uid, ip, _)| keys(uid, ip));
+        let mut batch = Batch::new(self.family, TABLE);
+        open.for_each(|(set, key)| batch.add_elements(set, &[(key, Data::None)]));
+        self.commit_or_rebuild("admit the running pods", batch, wanted)
     }
 
     /// The routes to this node's pod range and to the Service range.
@@ -146,15 +183,11 @@ impl Stack {
     pub fn restore(&mut self, wanted: &Wanted) -> Result<()> {
         if let (Some(snapshot), Engine::Kernel { nft, .. }) = (&self.inherited, &mut self.engine) {
             nft.commit("restore the nftables table skiff", snapshot.clone())?;
-            return wanted
-                .pods
-                .iter()
-                .filter(|(_, pod)| pod.is_open)
-                .try_for_each(|(uid, pod)| self.follow_pod(uid, &pod.ips, wanted));
+            return self.admit_open_pods(wanted);
         }
         self.rebuild(wanted)?;
         // Stale flows time out by themselves, so a failure here is no reason to rebuild again.
-        let _ = (self.forget_flows(Among::Udp), self.forget_flows(Among::Unanswered));
+        let _ = (self.forget_flows(Among::Udp, None), self.forget_flows(Among::Unanswered, None));
         Ok(())
     }
 
@@ -162,6 +195,27 @@ impl Stack {
     pub fn restore_policies(&mut self, wanted: &Wanted) -> Result<()> {
         let pods = self.pods(wanted).filter(|(.., pod)| pod.device.is_some()).map(|(uid, ip, _)| (uid, ip));
         self.policies.restore(pods)
+    }
+
+    /// The same for the table `skiff-loopback`.
+    pub fn restore_loopback(&mut self, wanted: &Wanted) -> Result<()> {
+        self.loopback_ports = None;
+        self.follow_loopback(wanted)
+    }
+
+    /// Serves the host ports whose address is on the loopback. The relay has a listener for each instead.
+    pub fn follow_loopback(&mut self, wanted: &Wanted) -> Result<()> {
+        let family = self.family;
+        let all = self.pods(wanted).flat_map(|(_, ip, pod)| pod.host_ports.iter().map(move |port| (ip, port.clone())));
+        let ports: Vec<_> =
+            all.filter(|(_, port)| port.host_ip.is_some_and(|ip| ip.is_loopback() && family.has(ip))).collect();
+        if let Engine::Kernel { nft, .. } = &mut self.engine
+            && self.loopback_ports.as_ref() != Some(&ports)
+        {
+            loopback::write(nft, inner_address(self.ranges.pods), &ports)?;
+            self.loopback_ports = Some(ports);
+        }
+        Ok(())
     }
 
     /// Whether the table is what this process made of it.
@@ -182,6 +236,7 @@ impl Stack {
             Engine::Kernel { nft, .. } => nft.drop_table(self.family, TABLE)?,
             Engine::Relay(relay) => relay.end()?,
         }
+        self.restore_loopback(&Wanted::default())?;
         self.policies.drop_table()
     }
 
@@ -223,53 +278,48 @@ impl Stack {
 
     /// From what the kernel holds to what it should; all anew when that is not known. True when endpoints went away, or may have.
     pub fn reprogram(&mut self, wanted: &Wanted) -> Result<bool> {
-        let udp = libc::IPPROTO_UDP as u8;
-        let losses = match self.programmed.clone().filter(|_| !self.relays()) {
-            None => self.rebuild(wanted).map(|()| [udp].into())?,
+        let previous = self.programmed.clone().filter(|_| !self.relays());
+        let (has_changed_udp, has_lost_endpoints) = match &previous {
+            None => self.rebuild(wanted).map(|()| (true, true))?,
             Some(now) => {
-                let next = self.program(&now, wanted);
+                let next = self.program(now, wanted);
                 let mut batch = Batch::new(self.family, TABLE);
-                change(&mut batch, &now, &next);
+                change(&mut batch, now, &next);
                 self.commit_or_rebuild("change the service rules", batch, wanted)?;
-                now.losses(self.programmed.insert(next))
+                now.changes(self.programmed.insert(next))
             }
         };
-        if losses.contains(&udp) {
-            self.forget_flows(Among::Udp)?;
+        if has_changed_udp {
+            self.forget_flows(Among::Udp, previous.as_ref())?;
         }
-        Ok(!losses.is_empty())
+        Ok(has_lost_endpoints)
     }
 
     /// Forgets connections that were begun towards an endpoint which is none any more, and that nobody answered. The kernel would keep them for two
     /// minutes, and send there whatever connection uses the same port again.
     pub fn forget_unanswered(&mut self) -> Result<()> {
-        self.forget_flows(Among::Unanswered)
+        self.forget_flows(Among::Unanswered, None)
     }
 
     pub fn has_unanswered(&mut self) -> Result<bool> {
-        Ok(!self.stale_flows(Among::Unanswered)?.is_empty())
+        Ok(!self.stale_flows(Among::Unanswered, None)?.is_empty())
     }
 
-    fn forget_flows(&mut self, among: Among) -> Result<()> {
-        let stale = self.stale_flows(among)?;
+    fn forget_flows(&mut self, among: Among, previous: Option<&Program>) -> Result<()> {
+        let stale = self.stale_flows(among, previous)?;
         let Engine::Kernel { conntrack, .. } = &mut self.engine else { return Ok(()) };
         Ok(conntrack::delete(conntrack, self.family, &stale)?)
     }
 
-    /// Of the flows that rules of ours sent to a pod, those whose endpoint is none any more.
-    fn stale_flows(&mut self, among: Among) -> Result<Vec<conntrack::Flow>> {
-        let (Some(programmed), Engine::Kernel { conntrack, .. }) = (&self.programmed, &mut self.engine) else {
+    fn stale_flows(&mut self, among: Among, previous: Option<&Program>) -> Result<Vec<conntrack::Flow>> {
+        let (Some(program), Engine::Kernel { conntrack, rt, .. }) = (&self.programmed, &mut self.engine) else {
             return Ok(Vec::new());
         };
-        let stale = |flow: &conntrack::Flow| {
-            let at = Endpoint { ip: flow.reply.source, port: flow.reply.source_port };
-            let sent_there =
-                flow.original.destination != at.ip && self.cluster.iter().any(|range| range.contains(at.ip));
-            // Began while the table was missing.
-            let untranslated = self.ranges.services.contains(at.ip) && Some(at.ip) != self.dns_ip;
-            untranslated || sent_there && !programmed.leads_to(flow.original.protocol, at)
-        };
-        Ok(conntrack::find(conntrack, self.family, among, stale)?)
+        let local = rt.addresses()?.iter().map(|address| address.ip).collect();
+        // The portmap plugin translates into the pod ranges too.
+        let pods = if self.plugins { &[] } else { &self.cluster[..] };
+        let stale = StaleFlows { program, previous, local, pods, services: self.ranges.services, dns_ip: self.dns_ip };
+        Ok(conntrack::find(conntrack, self.family, among, |flow| stale.contains(flow))?)
     }
 
     /// What the table should hold, as it follows on what it holds.
@@ -308,7 +358,15 @@ impl Stack {
                 }
                 own.for_each(|(set, key)| batch.add_elements(set, &[(key, Data::None)]));
                 change(&mut batch, &Program::default(), &program);
+                let (table, mut clients) = (Table::new(self.family, TABLE), Batch::new(self.family, TABLE));
+                for set in program.memories.keys() {
+                    // The old table may lack the set.
+                    let _ = nft.copy_elements(&table, set, &mut clients);
+                }
                 nft.commit("make the nftables table skiff", batch)?;
+                if let Err(error) = nft.commit("restore session affinity", clients) {
+                    tracing::warn!("clients may change their endpoints: {error}");
+                }
             }
         }
         (self.programmed, self.inherited) = (Some(program), None);

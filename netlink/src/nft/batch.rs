@@ -30,6 +30,7 @@ const SET_INTERVAL: u32 = 4;
 const SET_MAP: u32 = 8;
 const SET_TIMEOUT: u32 = 16;
 const SET_EVAL: u32 = 32;
+pub(super) const SET_USERDATA: u16 = 13;
 const SET_DATA_VERDICT: u32 = 0xffff_ff00;
 /// The element is the first after a range.
 const ELEMENT_RANGE_END: u32 = 1;
@@ -87,6 +88,21 @@ pub struct Batch {
 impl Batch {
     pub fn new(family: Family, table: &str) -> Batch {
         Batch { family, table: table.to_owned(), messages: Vec::new(), sets: 0 }
+    }
+
+    /// The batch that [`Batch::into_bytes`] encoded.
+    pub fn from_bytes(family: Family, table: &str, bytes: &[u8]) -> Batch {
+        let messages = wire::messages(bytes).map(|stored| {
+            let mut message = Message::new(stored.kind, stored.flags.into());
+            message.raw(stored.payload);
+            message
+        });
+        Batch { messages: messages.collect(), ..Batch::new(family, table) }
+    }
+
+    /// Its netlink messages.
+    pub fn into_bytes(mut self) -> Vec<u8> {
+        self.messages.iter_mut().map(|message| message.seal(0)).collect::<Vec<_>>().concat()
     }
 
     pub fn family(&self) -> Family {
@@ -197,6 +213,14 @@ impl Batch {
 
     pub fn add_map(&mut self, map: &Map) {
         self.new_set(map, 0);
+    }
+
+    /// The same with a declaration from [`crate::nft::typeof_data`].
+    pub fn add_map_with_typeof(&mut self, map: &Map, declaration: &[u8]) {
+        self.new_set(map, 0);
+        if let Some(message) = self.messages.last_mut() {
+            message.attr(SET_USERDATA, declaration);
+        }
     }
 
     /// Makes a set of addresses that rules fill ([`Expr::Remember`]), with 65,535 at most.

@@ -26,6 +26,7 @@ pub enum Load {
     Protocol,
     /// Of TCP, UDP or SCTP, in network byte order.
     DestinationPort,
+    SourcePort,
     /// One byte of a TCP header (RFC 9293, 3.1).
     TcpFlags,
     Mark,
@@ -57,6 +58,10 @@ pub enum Expr {
     /// A constant into a register.
     Put(u32, Vec<u8>),
     SetMark(u32),
+    /// Overwrites the source address with a register and updates the checksums, without connection tracking.
+    SetSource(u32),
+    /// The same for the destination address.
+    SetDestination(u32),
     /// Ends the rule unless the packet mark has these bits. It is the xtables match, which every version of iptables-nft can list.
     XtMark(u32),
     /// Ends the rule unless the set has the key in the register.
@@ -167,9 +172,9 @@ impl Expr {
             Expr::Put(register, bytes) => named("immediate", &|data| {
                 data.number_be(1, *register).nest(2, |value| write_data(value, &Data::Value(bytes.clone())));
             }),
-            Expr::SetMark(register) => named("meta", &|data| {
-                data.number_be(2, META_MARK).number_be(3, *register);
-            }),
+            Expr::SetMark(register) => set_mark(&mut named, *register),
+            Expr::SetSource(register) => set_address(&mut named, *register, family, 0),
+            Expr::SetDestination(register) => set_address(&mut named, *register, family, family.address().1),
             Expr::XtMark(bits) => xt_mark(&mut named, *bits),
             Expr::InSet(set, from) => lookup(&mut named, set, *from, &|_| {}),
             Expr::NotInSet(set, from) => lookup(&mut named, set, *from, &|data| {
@@ -239,6 +244,24 @@ fn lookup(named: &mut Writer<'_>, set: &str, from: u32, more: &dyn Fn(&mut Messa
     });
 }
 
+fn set_mark(named: &mut Writer<'_>, register: u32) {
+    named("meta", &|data| {
+        data.number_be(2, META_MARK).number_be(3, register);
+    });
+}
+
+/// `offset` counts from the source address.
+fn set_address(named: &mut Writer<'_>, register: u32, family: Family, offset: u32) {
+    const IN_PSEUDO_HEADER: u32 = 1;
+    // Only IPv4 has a header checksum (NFT_PAYLOAD_CSUM_INET).
+    let (checksum, checksum_offset) = if family == Family::Ipv4 { (1, 10) } else { (0, 0) };
+    named("payload", &|data| {
+        data.number_be(5, register).number_be(2, NETWORK).number_be(3, family.source_offset() + offset);
+        data.number_be(4, family.address().1).number_be(6, checksum).number_be(7, checksum_offset);
+        data.number_be(8, IN_PSEUDO_HEADER);
+    });
+}
+
 fn xt_mark(named: &mut Writer<'_>, bits: u32) {
     named("match", &|data| {
         // struct xt_mark_mtinfo1: mark, mask, invert, padding.
@@ -270,6 +293,7 @@ fn write_load(load: Load, register: u32, family: Family, named: &mut Writer<'_>)
         Load::Source => payload(NETWORK, source, bytes),
         Load::Destination => payload(NETWORK, source + bytes, bytes),
         Load::DestinationPort => payload(TRANSPORT, 2, 2),
+        Load::SourcePort => payload(TRANSPORT, 0, 2),
         Load::TcpFlags => payload(TRANSPORT, 13, 1),
         Load::Protocol | Load::Mark | Load::InputName | Load::OutputName => named("meta", &|data| {
             let key = match load {

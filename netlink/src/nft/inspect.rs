@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::Result;
-use crate::nft::batch::{Batch, NEWCHAIN, NEWRULE, NEWSET, NEWSETELEM, NEWTABLE, Nft, SUBSYSTEM};
+use crate::nft::batch::{Batch, NEWCHAIN, NEWRULE, NEWSET, NEWSETELEM, NEWTABLE, Nft, SET_USERDATA, SUBSYSTEM};
 use crate::nft::family::Family;
 use crate::wire::{self, Message};
 
@@ -118,23 +118,29 @@ impl Nft {
         }
         for (id, set) in (1..).zip(self.list(NEWSET, Some(table), None)?) {
             batch.push(NEWSET, libc::NLM_F_CREATE, |message| {
-                copy(message, &set, &[1, 2, 3, 4, 5, 6, 7]);
+                copy(message, &set, &[1, 2, 3, 4, 5, 6, 7, SET_USERDATA]);
                 message.number_be(10, id);
             });
             let name = wire::find(&set[4..], 2).map(wire::text).unwrap_or_default();
             if number(&set[4..], 3).unwrap_or(0) & SET_TIMEOUT != 0 {
                 continue;
             }
-            for elements in self.list(NEWSETELEM, Some(table), Some(&name))? {
-                if wire::find(&elements[4..], 3).is_some_and(|list| !list.is_empty()) {
-                    batch.push(NEWSETELEM, libc::NLM_F_CREATE, |message| copy(message, &elements, &[1, 2, 3]));
-                }
-            }
+            self.copy_elements(table, &name, &mut batch)?;
         }
         for rule in self.list(NEWRULE, Some(table), None)? {
             batch.push(NEWRULE, libc::NLM_F_CREATE | libc::NLM_F_APPEND, |message| copy(message, &rule, &[1, 2, 4]));
         }
         Ok(Some(batch))
+    }
+
+    /// Adds the current elements of a set to `batch`, each with the time that it has left.
+    pub fn copy_elements(&mut self, table: &Table, set: &str, batch: &mut Batch) -> Result<()> {
+        for elements in self.list(NEWSETELEM, Some(table), Some(set))? {
+            if wire::find(&elements[4..], 3).is_some_and(|list| !list.is_empty()) {
+                batch.push(NEWSETELEM, libc::NLM_F_CREATE, |message| copy(message, &elements, &[1, 2, 3]));
+            }
+        }
+        Ok(())
     }
 
     /// The payloads of all objects of the kind that `new` creates. `within`: a chain or a set of the table.

@@ -8,6 +8,7 @@ mod data;
 mod expr;
 mod family;
 mod inspect;
+pub mod typeof_data;
 
 pub use batch::{Batch, Chain, Hook, Kind, Map, Nft};
 pub(crate) use batch::{DELSETELEM, NEWGEN, NEWSETELEM};

@@ -59,6 +59,19 @@ impl Peers {
         let left = without(interval(&block), except.iter().map(interval).collect());
         Peers::Blocks(left.into_iter().flat_map(|part| of_family(part, block.base().is_ipv4())).collect())
     }
+
+    /// The same peers with all blocks in one value, so that they do not multiply with ports.
+    pub fn joined(all: impl IntoIterator<Item = Peers>) -> Vec<Peers> {
+        let (mut blocks, mut others) = (Vec::new(), Vec::new());
+        for peers in all {
+            match peers {
+                Peers::Blocks(intervals) => blocks.extend(intervals),
+                peers => others.push(peers),
+            }
+        }
+        others.extend((!blocks.is_empty()).then(|| Peers::Blocks(merged(blocks))));
+        others
+    }
 }
 
 impl Ports {
@@ -96,6 +109,15 @@ impl Allowed {
         Allowed { name: digest[..16].iter().map(|byte| format!("{byte:02x}")).collect(), lines }
     }
 
+    /// The number of address and port intervals in its lines.
+    pub fn elements(&self) -> usize {
+        let of = |line: &Line| {
+            let blocks = if let Peers::Blocks(all) = &line.peers { all.len() } else { 0 };
+            blocks + if let Ports::Numbers(_, all) = &line.ports { all.len() } else { 0 }
+        };
+        self.lines.iter().map(of).sum()
+    }
+
     /// The groups that it names, and whether their ports matter.
     pub fn groups(&self) -> impl Iterator<Item = (&String, bool)> {
         self.lines.iter().flat_map(|line| {
@@ -107,7 +129,7 @@ impl Allowed {
 }
 
 /// The same ports in as few values as can be.
-fn joined(all: Vec<Ports>) -> Vec<Ports> {
+pub fn joined(all: Vec<Ports>) -> Vec<Ports> {
     let (mut numbers, mut named) = (BTreeMap::<Protocol, Vec<Interval>>::new(), BTreeSet::new());
     for ports in all {
         match ports {

@@ -2,6 +2,7 @@
 
 mod encrypted;
 mod families;
+mod host_ports;
 mod many;
 mod nodes;
 mod policies;

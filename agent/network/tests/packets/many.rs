@@ -75,3 +75,25 @@ async fn nft_reads_our_table_and_finds_its_own_untouched() {
     one.network.teardown().await.unwrap();
     assert_eq!(nft(&one, "list ruleset"), theirs);
 }
+
+/// The kernel's time to load a table grows with the square of its maps and sets.
+#[tokio::test]
+#[ignore = "needs root and nft"]
+async fn ports_with_few_endpoints_need_no_map_and_balance_evenly() {
+    let [one, two] = two_nodes("maps", Overlay::Auto).await;
+    let server = pod(&one, "pod-a", vec![]).await;
+    (1..=4).for_each(|port| serve(&server.namespace, port, &port.to_string()));
+    let mut state = ServiceState::default();
+    for (port, sticky) in [(30_000, None), (30_001, Some(0))] {
+        let key = PortKey { namespace: "d".into(), service: "s".into(), protocol: Protocol::Tcp, port };
+        let outside =
+            Choice { endpoints: (1..=4).map(|port| Endpoint { ip: server.ip, port }).collect(), elsewhere: false };
+        let (cluster_ips, node_port) = (vec![address(1)], Some(port));
+        state.insert(key, ServicePort { cluster_ips, node_port, outside, sticky, ..ServicePort::default() });
+    }
+    one.network.set_services(state).await.unwrap();
+    assert!(!nft(&one, "list table ip skiff").contains(" map { "));
+    let shares = tally(&two.namespace, (one.ip, 30_000), 800);
+    assert!(shares.len() == 4 && shares.values().all(|count| (130..270).contains(count)), "{shares:?}");
+    assert_eq!(tally(&two.namespace, (one.ip, 30_001), 20).len(), 1);
+}

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use skiff_netlink::netns;
 use skiff_netlink::route::{Address, Rt};
-use skiff_network::policies::allowed::{Allowed, Line, Peers, Ports};
+use skiff_network::policies::allowed::{Allowed, Line, Peers, Ports, joined};
 use skiff_network::policies::state::{Isolation, Member, Policies};
 use skiff_network::{Network, Overlay, Protocol};
 
@@ -263,4 +263,18 @@ async fn a_thousand_rules_and_many_peers() {
     for node in [&one, &two] {
         node.network.teardown().await.unwrap();
     }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn thousands_of_blocks_and_ports_are_two_sets() {
+    let [one, _two] = two_nodes("product", Overlay::Auto).await;
+    let (a, b) = (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await);
+    [2000, 2001].into_iter().for_each(|port| serve(&a.namespace, port, "a"));
+    let sources = (0..20_000).map(|n| IpAddr::V4((0xc612_0000_u32 + 2 * n).into())).chain([b.ip]);
+    let peers = Peers::joined(sources.map(|ip| Peers::block(skiff_network::Cidr::host(ip), &[])));
+    let ports = joined((1..=5000).map(|n| Ports::numbers(Protocol::Tcp, 2 * n, 2 * n)).collect());
+    let lines: Vec<_> = peers.into_iter().zip(ports).collect();
+    one.network.set_policies(policies(Isolation { ingress: allowed(&lines), egress: None }, &[])).await.unwrap();
+    assert_eq!([2000, 2001].map(|port| tcp(&b.namespace, (a.ip, port))), [true, false]);
 }

@@ -4,9 +4,12 @@ use std::net::IpAddr;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use skiff_network::{Overlay, Protocol};
+use skiff_netlink::netns;
+use skiff_network::policies::state::Isolation;
+use skiff_network::{Network, Overlay, Protocol};
 
-use crate::nodes::{ask, pod, serve, sh, two_nodes, until};
+use crate::nodes::{ask, config, pod, serve, sh, two_nodes, until};
+use crate::policies::{allowed, policies, tcp};
 use crate::{SERVICE, SERVICE6, service};
 
 async fn survives(overlay: Overlay, damages: &[(&str, &str)]) {
@@ -54,4 +57,49 @@ async fn wireguard_and_its_guard_are_repaired() {
         ("ip link delete skiff.wg", "device skiff.wg"),
     ];
     survives(Overlay::Wireguard, &damages).await;
+}
+
+#[tokio::test]
+#[ignore = "needs root and nft"]
+async fn tables_flushed_while_stopped_return_without_a_server() {
+    let [one, _two] = two_nodes("flushed", Overlay::Auto).await;
+    let (closed, client, web) =
+        (pod(&one, "pod-a", vec![]).await, pod(&one, "pod-b", vec![]).await, pod(&one, "pod-c", vec![]).await);
+    [&closed, &web].into_iter().for_each(|pod| serve(&pod.namespace, 8080, "web"));
+    one.network.set_services(service(&[web.ip], Protocol::Tcp, None, None)).await.unwrap();
+    one.network.set_policies(policies(Isolation { ingress: allowed(&[]), egress: None }, &[])).await.unwrap();
+    one.network.start_repairs(drop).unwrap();
+    let config = config("flushed", 1, Overlay::Auto);
+    until("the tables are saved", || config.state_dir.join("skiff.ip6.netlink").exists());
+    drop(one.network);
+    sh(&one.namespace, "nft flush ruleset");
+    assert!(tcp(&client.namespace, (closed.ip, 8080)));
+    let _restarted = netns::inside_file(&one.namespace, || Network::start(config).unwrap()).unwrap();
+    assert!(ask(&client.namespace, (SERVICE, 80)).unwrap().starts_with("web "));
+    assert!(!tcp(&client.namespace, (closed.ip, 8080)));
+}
+
+#[tokio::test]
+#[ignore = "needs root and nft"]
+async fn listed_ruleset_loads_again() {
+    use skiff_network::policies::allowed::{Peers, Ports};
+    let [one, _two] = two_nodes("reload", Overlay::Auto).await;
+    let host_ports = [None, "127.0.0.1".parse().ok()].into_iter().zip(81..).map(|(host_ip, host_port)| {
+        skiff_network::HostPort { host_ip, host_port, container_port: 8080, protocol: Protocol::Tcp }
+    });
+    let (web, client) = (pod(&one, "pod-a", host_ports.collect()).await, pod(&one, "pod-b", vec![]).await);
+    let other = pod(&one, "pod-c", vec![]).await;
+    serve(&web.namespace, 8080, "web");
+    serve(&other.namespace, 8080, "other");
+    let lines = [(Peers::block("10.42.0.0/16".parse().unwrap(), &[]), Ports::numbers(Protocol::Tcp, 8000, 8080))];
+    one.network.set_policies(policies(Isolation { ingress: allowed(&lines), egress: None }, &[])).await.unwrap();
+    let endpoints: Vec<_> =
+        one.network.pods().into_iter().filter(|pod| pod.uid != "pod-b").flat_map(|pod| pod.ips).collect();
+    // Repeated, they are enough for a map.
+    let endpoints = endpoints.repeat(9);
+    for (node_port, sticky, backends) in [(None, None, 2), (Some(30080), None, 2), (None, Some(100), 1)] {
+        one.network.set_services(service(&endpoints, Protocol::Tcp, node_port, sticky)).await.unwrap();
+        sh(&one.namespace, r#"rules=$(nft list ruleset); printf 'flush ruleset\n%s\n' "$rules" | nft -f -"#);
+        assert_eq!(crate::tally(&client.namespace, (SERVICE, 80), 40).len(), backends, "{node_port:?} {sticky:?}");
+    }
 }

@@ -6,14 +6,15 @@ use std::time::{Duration, Instant};
 
 use skiff_netlink::netns;
 use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1, Verdict};
-use skiff_network::{Overlay, Protocol, Wishes};
+use skiff_network::rules::{Choice, Endpoint, PortKey, ServicePort};
+use skiff_network::{Network, Overlay, Protocol, ServiceState, Wishes};
 
-use crate::nodes::{TestPod, ask, of_families, pod, serve, two_nodes, wishing};
+use crate::nodes::{TestPod, ask, config, of_families, pod, serve, two_nodes, wishing};
 use crate::{SERVICE, service};
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_client_keeps_its_endpoint_until_it_stays_away() {
+async fn a_client_keeps_its_endpoint_when_others_come() {
     let [one, _two] = two_nodes("sticky", Overlay::Auto).await;
     let (client, a, b) =
         (pod(&one, "client", vec![]).await, pod(&one, "a", vec![]).await, pod(&one, "b", vec![]).await);
@@ -27,10 +28,38 @@ async fn a_client_keeps_its_endpoint_until_it_stays_away() {
     assert_eq!(among(&[other], 100).await, other, "an endpoint that goes takes its clients along");
     assert_eq!(among(&[a.ip, b.ip], 100).await, other, "one that comes takes nobody away");
     assert!(ask(&client.namespace, (one.ip, 30080)).unwrap().starts_with(&format!("{other} ")));
-    assert_eq!(among(&[a.ip, b.ip], 1).await, other);
-    // Any look would renew what is to run out.
-    tokio::time::sleep(Duration::from_millis(1200)).await;
-    assert_eq!(among(&[a.ip, b.ip], 1).await, first);
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn affinity_survives_a_restart_and_expires() {
+    let [one, _two] = two_nodes("expiry", Overlay::Auto).await;
+    let (client, server) = (pod(&one, "client", vec![]).await, pod(&one, "server", vec![]).await);
+    (1..=4).for_each(|port| serve(&server.namespace, port, &port.to_string()));
+    // The client picks one of four endpoints for each of 16 ports, so two independent rounds agree once in 2^32.
+    let services = |seconds| {
+        let mut state = ServiceState::default();
+        for port in 0..16 {
+            let endpoints = (1..=4).map(|port| Endpoint { ip: server.ip, port }).collect();
+            let (inside, cluster_ips) = (Choice { endpoints, elsewhere: false }, vec![SERVICE]);
+            let (outside, node_port, sticky) = (inside.clone(), Some(30_000 + port), Some(seconds));
+            let key = PortKey { namespace: "d".into(), service: "s".into(), protocol: Protocol::Tcp, port: 80 + port };
+            state.insert(key, ServicePort { cluster_ips, node_port, sticky, inside, outside, ..Default::default() });
+        }
+        state
+    };
+    let round = |ip, first: u16| (0..16).map(|n| ask(&client.namespace, (ip, first + n)).unwrap()).collect::<Vec<_>>();
+    one.network.set_services(services(100)).await.unwrap();
+    let mut chosen = round(SERVICE, 80);
+    let restart = || Network::start(config("expiry", 1, Overlay::Auto)).unwrap();
+    let network = netns::inside_file(&one.namespace, restart).unwrap();
+    network.set_services(services(1)).await.unwrap();
+    assert_eq!(round(one.ip, 30_000), chosen);
+    for (ip, first) in [(SERVICE, 80), (one.ip, 30_000)] {
+        // Any connection would renew the entry, so only time can be waited for.
+        tokio::time::sleep(Duration::from_millis(1200)).await;
+        assert_ne!(std::mem::replace(&mut chosen, round(ip, first)), chosen, "{ip}");
+    }
 }
 
 #[tokio::test]

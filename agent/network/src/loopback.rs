@@ -1,0 +1,59 @@
+//! The table `skiff-loopback`: host ports whose `hostIP` is a loopback address. It exists only while a pod has one.
+//!
+//! ```text
+//! output, before conntrack:  from localhost to such a port   source: the node's address in its pod range
+//! nat output:                to such a port                  destination: the pod
+//! input, after NAT:          from such a port to that address   destination: localhost
+//! ```
+//!
+//! No packet with a loopback address crosses a device, so `route_localnet` stays off and the node's loopback stays private (CVE-2020-8558).
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use anyhow::Result;
+use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, REG_1};
+use skiff_netlink::octets;
+
+use crate::change::send_to;
+use crate::config::HostPort;
+use crate::rules::Endpoint;
+
+pub const TABLE: &str = "skiff-loopback";
+
+/// Replaces the table with one for these pod addresses and their loopback ports. `inner` is the source that the pods see.
+pub fn write(nft: &mut Nft, inner: IpAddr, ports: &[(IpAddr, HostPort)]) -> Result<()> {
+    let family = Family::of(inner);
+    if ports.is_empty() {
+        if nft.has_table(family, TABLE)? {
+            nft.drop_table(family, TABLE)?;
+        }
+        return Ok(());
+    }
+    let localhost: IpAddr = if inner.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
+    let mut batch = Batch::new(family, TABLE);
+    batch.add_table();
+    batch.delete_table();
+    batch.add_table();
+    for (name, kind, number, priority) in
+        [("request", Kind::Filter, 3, -300), ("translate", Kind::Nat, 3, -101), ("reply", Kind::Filter, 1, 300)]
+    {
+        let hook = Hook { kind, number, priority, device: None, drop: false };
+        batch.add_chain(&Chain { name: name.into(), hook: Some(hook) });
+    }
+    for (pod, port) in ports {
+        let at = |address: Load, number: Load| {
+            let mut rule = Expr::address_is(address, port.host_ip.unwrap_or(localhost));
+            rule.extend([Expr::Load(Load::Protocol, REG_1), Expr::Equal(REG_1, vec![port.protocol.number()])]);
+            rule.extend([Expr::Load(number, REG_1), Expr::Equal(REG_1, port.host_port.to_be_bytes().to_vec())]);
+            rule
+        };
+        let (to_port, from_port) = (at(Load::Destination, Load::DestinationPort), at(Load::Source, Load::SourcePort));
+        let hide = vec![Expr::Put(REG_1, octets(inner)), Expr::SetSource(REG_1)];
+        batch.add_rule("request", &[to_port.clone(), Expr::address_is(Load::Source, localhost), hide].concat());
+        let translate = send_to(Endpoint { ip: *pod, port: port.container_port }).to_vec();
+        batch.add_rule("translate", &[to_port, translate].concat());
+        let restore = vec![Expr::Put(REG_1, octets(localhost)), Expr::SetDestination(REG_1)];
+        batch.add_rule("reply", &[from_port, Expr::address_is(Load::Destination, inner), restore].concat());
+    }
+    Ok(nft.commit("create the nftables table for host ports on the loopback", batch)?)
+}
