@@ -102,7 +102,9 @@ fn guards(kubectl: &Kubectl<'_>, outside: &Outside) -> anyhow::Result<()> {
         let metadata = json!({"name": "guarded", "annotations": annotations});
         json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": metadata, "spec": {"rules": rules}})
     };
-    apply(kubectl, &ingress("web.example", json!({"nginx.ingress.kubernetes.io/auth-type": "basic"})))?;
+    let restricted = ingress("web.example", json!({"nginx.ingress.kubernetes.io/auth-type": "basic"}));
+    let warning = crate::local::text(&kubectl.output("apply -f -", &restricted.to_string())?.stderr);
+    ensure!(warning.contains("Warning: annotation nginx.ingress.kubernetes.io/auth-type"), "{warning}");
     outside.will_hear("http://web.example/admin", &["-w", "%{http_code}"], "403")?;
     kubectl.will_say("get events", &["RestrictionNotEnforced"])?;
     let other = Kubectl::newest(kubectl.local, "kube-public")?;
