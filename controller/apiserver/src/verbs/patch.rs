@@ -128,6 +128,7 @@ pub fn take_patched(call: &mut Call, kind: &Kind, old: &Value, document: &Docume
         Status::invalid("", "", "", &[error])
     };
     if patched.get("apiVersion").is_none_or(|version| version == "") {
+        check_name(call, &patched)?;
         return Err(Status::bad_request("the patch removes apiVersion"));
     }
     if !kind.is_of_kubernetes() && !meta::kind(&patched).is_empty() && meta::kind(&patched) != kind.kind {
@@ -135,7 +136,9 @@ pub fn take_patched(call: &mut Call, kind: &Kind, old: &Value, document: &Docume
         return Err(Status::invalid(&kind.group, meta::kind(&patched), call.name(), &[error]));
     }
     let is_other = |key: &str, expected: &str| patched.get(key).is_some_and(|found| found != "" && found != expected);
-    if is_other("kind", &kind.kind) || is_other("apiVersion", &kind.api_version()) {
+    // Upstream still converts from beta versions that it no longer serves, so old patch files keep working.
+    let is_beta = kind.is_of_kubernetes() && meta::api_version(&patched).contains("beta");
+    if is_other("kind", &kind.kind) || (is_other("apiVersion", &kind.api_version()) && !is_beta) {
         let why = format!(
             "no kind {:?} is registered for version {:?} in scheme \"pkg/api/legacyscheme/scheme.go:30\"",
             meta::kind(&patched),
