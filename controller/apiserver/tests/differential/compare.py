@@ -25,6 +25,8 @@ from servers import Peer, Response, Skiff
 
 TARGET_PERCENT = 99.5
 GROUPS_SHOWN = 60
+# A request with several differences counts under the last of their causes. Only `version` is left out of the target.
+CAUSES = ["version", "peer", "deliberate", "unexplained"]
 # Values that each server chooses for itself: by clock, at random or from its own credentials.
 VOLATILE = re.compile(
     r"\.metadata\.(uid|resourceVersion|creationTimestamp|deletionTimestamp|managedFields)$|(controller-uid|job-name)$"
@@ -64,7 +66,7 @@ def compare(ours: Response, theirs: Response) -> tuple[str, dict[str, str]]:
     items = {f"skiff {path}": a[path] for path in sorted(a.keys() - b.keys())}
     items |= {f"peer {path}": b[path] for path in sorted(b.keys() - a.keys())}
     if ours.code != theirs.code and not (items and {ours.code, theirs.code} <= {200, 201, 422}):
-        messages = (response.json().get("message", "") if response.code >= 400 else "" for response in (ours, theirs))
+        messages = ("" if r.code in (200, 201) else r.json().get("message", r.text) for r in (ours, theirs))
         items = {f"code {ours.code} {theirs.code}": " | ".join(message[:250] for message in messages)}
     return "response" if items else "", items
 
@@ -72,7 +74,7 @@ def compare(ours: Response, theirs: Response) -> tuple[str, dict[str, str]]:
 @dataclass
 class Report:
     known: list[dict[str, str]]
-    counts: Counter[str] = field(default_factory=Counter)
+    counts: Counter[tuple[str, str]] = field(default_factory=Counter)
     codes: Counter[int] = field(default_factory=Counter)
     reasons: Counter[str] = field(default_factory=Counter)
     groups: Counter[tuple[str, str, str]] = field(default_factory=Counter)
@@ -80,10 +82,11 @@ class Report:
     fields: set[str] = field(default_factory=set)
     targets: set[str] = field(default_factory=set)
 
-    def reason(self, case: Case, item: str, detail: str) -> str | None:
+    def explanation(self, case: Case, item: str, detail: str) -> dict[str, str] | None:
+        values = {"target": case.target, "mutation": case.mutation, "difference": f"{item}: {detail}"}
         for rule in self.known:
-            if re.search(rule["target"], case.target) and re.search(rule["difference"], f"{item}: {detail}"):
-                return rule["reason"]
+            if all(re.search(rule.get(key, ""), value) for key, value in values.items()):
+                return rule
         return None
 
     def add(self, case: Case, ours: Response, theirs: Response) -> dict[str, str]:
@@ -92,10 +95,12 @@ class Report:
         self.fields.update(name for name in case.fields if not name.endswith("[]"))
         self.targets.add(case.target)
         level, items = compare(ours, theirs)
-        reasons = {item: self.reason(case, item, detail) for item, detail in items.items()}
-        unexplained = {item: detail for item, detail in items.items() if not reasons[item]}
-        self.counts[level if unexplained or not level else f"known {level}"] += 1
-        self.reasons.update({reason for reason in reasons.values() if reason})
+        rules = {item: self.explanation(case, item, detail) for item, detail in items.items()}
+        unexplained = {item: detail for item, detail in items.items() if not rules[item]}
+        if level:
+            found = [rule["cause"] if rule else "unexplained" for rule in rules.values()]
+            self.counts[level, max(found, key=CAUSES.index)] += 1
+        self.reasons.update({f"{rule['cause']}: {rule['reason']}" for rule in rules.values() if rule})
         for item, detail in list(unexplained.items())[:1]:
             group = (case.target, re.sub(r"\[.*?\]", "[]", item), case.mutation.split()[0])
             self.groups[group] += 1
@@ -107,16 +112,18 @@ class Report:
         for group, count in self.groups.most_common(GROUPS_SHOWN):
             print(f"{count:5} {' | '.join(group)}\n        {self.examples[group]}")
         for reason, count in self.reasons.most_common():
-            print(f"{count:5} known: {reason}")
+            print(f"{count:5} {reason}")
         total, accepted = self.codes.total(), self.codes[200] + self.codes[201]
-        wrong, known = self.counts["response"], self.counts["known response"]
-        percent = 100 * (total - wrong) / total
+        responses, objects = (
+            {cause: self.counts[level, cause] for cause in CAUSES} for level in ("response", "object")
+        )
+        agreeing = total - sum(responses.values())
+        percent = 100 * agreeing / (total - responses["version"])
         print(f"{total} requests to {len(self.targets)} targets mutated {len(self.fields)} schema fields")
         print(f"the peer's status codes: {dict(sorted(self.codes.items()))}")
-        print(f"status code and field paths: {wrong} disagree, and {known} more for a known reason")
-        print(f"  {100 * (total - wrong - known) / total:.3f} % agree, {percent:.3f} % with the known differences")
-        objects, known_objects = self.counts["object"], self.counts["known object"]
-        print(f"returned objects: {objects} of {accepted} differ, and {known_objects} more for a known reason")
+        print(f"disagreements on status code and field paths, by cause: {responses}")
+        print(f"  {100 * agreeing / total:.3f} % agree, {percent:.3f} % without the differences between versions")
+        print(f"{sum(objects.values())} of {accepted} returned objects differ, by cause: {objects}")
         return percent
 
 

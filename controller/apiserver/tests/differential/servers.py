@@ -20,12 +20,12 @@ from typing import Any
 UID = "00000000-0000-4000-8000-000000000001"
 RESOURCE_VERSION = "999999999001"
 
-# Off by default in the peer, on by default in the version that Skiff implements.
+# Off by default in the peer, on in Skiff.
 FEATURE_GATES = """
-    ContainerRestartRules DRAConsumableCapacity DRADeviceBindingConditions DRADeviceTaints DRAExtendedResource
-    DRAPartitionableDevices DeploymentReplicaSetTerminatingReplicas EnvFiles HPAConfigurableTolerance HostnameOverride
-    ImageVolume MutableCSINodeAllocatableCount MutatingAdmissionPolicy NominatedNodeNameForExpectation
-    RelaxedServiceNameValidation ResourceHealthStatus StrictIPCIDRValidation
+    ContainerRestartRules ContainerStopSignals DRAConsumableCapacity DRADeviceBindingConditions DRADeviceTaints
+    DRAExtendedResource DRAPartitionableDevices DeploymentReplicaSetTerminatingReplicas EnvFiles
+    HPAConfigurableTolerance HostnameOverride ImageVolume MutableCSINodeAllocatableCount MutatingAdmissionPolicy
+    NominatedNodeNameForExpectation RelaxedServiceNameValidation ResourceHealthStatus StrictIPCIDRValidation
 """.split()
 
 
@@ -59,13 +59,16 @@ class Server:
 
     def exchange(self, method: str, path: str, body: str = "", media_type: str = "application/json") -> Response:
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": media_type, "Accept": "application/json"}
-        try:
-            self.connection.request(method, path, body.encode(), headers)
-            response = self.connection.getresponse()
-            return Response(response.status, response.read().decode(errors="replace"))
-        except (OSError, http.client.HTTPException) as error:
-            self.connection.close()
-            return Response(0, repr(error))
+        # A server closes a connection that is idle, or whose last request it rejected without reading the body.
+        for _ in range(2):
+            try:
+                self.connection.request(method, path, body.encode(), headers)
+                response = self.connection.getresponse()
+                return Response(response.status, response.read().decode(errors="replace"))
+            except (OSError, http.client.HTTPException) as error:
+                self.connection.close()
+                failure = repr(error)
+        return Response(0, failure)
 
     def send(self, request: Request) -> Response:
         if not request.subject:
@@ -170,7 +173,10 @@ class Peer:
             self.server = KubeApiserver(self.programs, self.stack)
             self.server.store(self.fixtures)
         response = self.server.send(request)
-        if self.cache and response.code:
+        # Code 0 is a closed connection. It is a result if a handler panicked, but not if the process is gone.
+        if not response.code and not self.server.exchange("GET", "/livez").code:
+            raise RuntimeError(f"kube-apiserver stopped responding after {request}")
+        if self.cache:
             row = (key, response.code, zlib.compress(response.text.encode(), 1))
             self.cache.execute("INSERT INTO responses VALUES (?, ?, ?)", row)
         return response

@@ -23,6 +23,7 @@ mod relay;
 mod scale;
 mod service_ranges;
 mod sign_in;
+mod validation;
 mod webhooks;
 
 #[path = "../support/backend.rs"]

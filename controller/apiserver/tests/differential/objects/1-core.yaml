@@ -46,7 +46,6 @@
     images: [{names: ["a:1"], sizeBytes: 1}]
     volumesAttached: [{name: a, devicePath: /dev/a}]
     runtimeHandlers: [{name: runc, features: {userNamespaces: true}}]
-    config: {active: {configMap: {name: a, namespace: b, uid: "1", resourceVersion: "1", kubeletConfigKey: c}}}
 - apiVersion: v1
   kind: Service
   metadata: {name: stored}

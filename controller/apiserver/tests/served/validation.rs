@@ -1,0 +1,137 @@
+//! Validation through the API: a table of rules, and requests that are wrong as a whole.
+
+use crate::support::Cluster;
+use crate::support::ask::Question;
+use anyhow::Context as _;
+use serde_json::{Value, json};
+use skiff_api::{kinds, meta, patch};
+use std::collections::{BTreeSet, HashMap};
+
+const JSON: &str = "application/json";
+const MERGE: &str = "application/merge-patch+json";
+const OBJECTS: [&str; 3] = [
+    include_str!("../differential/objects/1-core.yaml"),
+    include_str!("../differential/objects/2-workloads.yaml"),
+    include_str!("../differential/objects/3-cluster.yaml"),
+];
+
+/// A server with the Service range that the objects use.
+async fn start() -> anyhow::Result<Cluster> {
+    Cluster::configured(std::sync::Arc::new(skiff_apiserver::node::NoNodes), |config, _| {
+        config.service_cidr = "10.96.0.0/16".parse().map_err(anyhow::Error::msg)?;
+        Ok(())
+    })
+    .await
+}
+
+/// The status code and the failing field paths.
+async fn send(
+    cluster: &Cluster,
+    method: &str,
+    path: &str,
+    media: &str,
+    body: &Value,
+) -> anyhow::Result<(u16, BTreeSet<String>)> {
+    let admin = cluster.user("root", Some("system:masters"))?;
+    let question = Question { pair: Some(&admin), method, path, media, body: body.to_string(), ..Default::default() };
+    let reply = question.ask(cluster).await?;
+    let status = reply.json();
+    let fields =
+        meta::list_at(&status, &["details", "causes"]).iter().map(|cause| meta::str_at(cause, &["field"]).to_owned());
+    Ok((reply.code, fields.collect()))
+}
+
+/// Stores the differential test's objects of built-in kinds. Returns them by `Kind/name`, each with the path of its collection.
+async fn store_objects(cluster: &Cluster) -> anyhow::Result<HashMap<String, (String, Value)>> {
+    let mut all = HashMap::new();
+    for text in OBJECTS {
+        for object in serde_yaml::from_str::<Vec<Value>>(text)? {
+            let (group, version) = kinds::split_api_version(meta::api_version(&object));
+            let Some(kind) = kinds::by_kind(group, version, meta::kind(&object)) else { continue };
+            let root = if group.is_empty() { "/api/v1".to_owned() } else { format!("/apis/{group}/{version}") };
+            let namespace = Some(meta::namespace(&object)).filter(|name| !name.is_empty()).unwrap_or("test");
+            let scope = if kind.namespaced { format!("/namespaces/{namespace}") } else { String::new() };
+            let (collection, name) = (format!("{root}{scope}/{}", kind.plural), meta::name(&object).to_owned());
+            if kind.is_stored() {
+                let created = send(cluster, "POST", &collection, JSON, &object).await?;
+                assert_eq!(created.0, 201, "{collection}/{name}: {created:?}");
+            }
+            if let Some(status) = object.get("status") {
+                let path = format!("{collection}/{name}/status");
+                assert_eq!(send(cluster, "PATCH", &path, MERGE, &json!({"status": status})).await?.0, 200, "{path}");
+            }
+            all.insert(format!("{}/{name}", kind.kind), (collection, object));
+        }
+    }
+    Ok(all)
+}
+
+#[tokio::test]
+async fn each_rule_in_the_table_rejects_the_same_fields_as_kube_apiserver() -> anyhow::Result<()> {
+    let cluster = start().await?;
+    let objects = store_objects(&cluster).await?;
+    let mut failures = Vec::new();
+    for line in include_str!("validation.txt").lines().filter(|line| !line.starts_with('#')) {
+        let [object, operation, steps, expected] = line.split('\t').collect::<Vec<_>>()[..] else {
+            anyhow::bail!("not four columns: {line}")
+        };
+        let (collection, base) = objects.get(object).with_context(|| format!("no object {object}"))?;
+        let (code, fields) = if operation == "create" {
+            let body = patch::json_patch(base, steps.as_bytes()).map_err(|status| anyhow::anyhow!(status.message))?;
+            send(&cluster, "POST", &format!("{collection}?dryRun=All"), JSON, &body).await?
+        } else {
+            let subresource = if operation == "update" { String::new() } else { format!("/{operation}") };
+            let path = format!("{collection}/{}{subresource}?dryRun=All", meta::name(base));
+            send(&cluster, "PATCH", &path, "application/json-patch+json", &serde_json::from_str(steps)?).await?
+        };
+        let found = std::iter::once(code.to_string()).chain(fields).collect::<Vec<_>>().join(" ");
+        if found != expected {
+            failures.push(format!("{line}\n    got {found}"));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn malformed_requests_get_the_status_code_of_kube_apiserver() -> anyhow::Result<()> {
+    let cluster = start().await?;
+    store_objects(&cluster).await?;
+    let map = "/api/v1/namespaces/test/configmaps/stored";
+    for (timeout, code) in
+        [("soon", 400), ("30", 400), ("1.2.3s", 400), ("s", 400), ("0", 200), ("1m30.5s", 200), ("", 200)]
+    {
+        assert_eq!(
+            send(&cluster, "PATCH", &format!("{map}?timeout={timeout}"), MERGE, &json!({})).await?.0,
+            code,
+            "{timeout}"
+        );
+    }
+    let gadget = json!({"apiVersion": "stored.example.org/v2", "kind": "Gadget", "metadata": {"name": "missing"}});
+    let finalized = json!({"metadata": {"name": "stored"}, "spec": {"finalizers": ["unqualified"]}});
+    let eviction = json!({"metadata": {"name": "minimal"}, "deleteOptions": {"propagationPolicy": "Never"}});
+    let scale = "/apis/apps/v1/namespaces/test/deployments/stored/scale";
+    for (method, path, body, code) in [
+        ("PATCH", map, json!({"apiVersion": "v2"}), 422),
+        ("PATCH", map, json!({"apiVersion": null}), 400),
+        ("PATCH", scale.trim_end_matches("/scale"), json!({"apiVersion": "apps/v1beta1"}), 200),
+        ("PUT", map, json!({"apiVersion": "v1", "metadata": {"name": "stored"}}), 200),
+        ("DELETE", map, json!({"preconditions": {"uid": 7}}), 400),
+        ("PATCH", scale, json!({"spec": {"replicas": "many"}}), 422),
+        ("PATCH", scale, json!({"metadata": {"labels": {"bad key": ""}}}), 422),
+        ("PUT", "/api/v1/namespaces/stored/finalize", finalized, 422),
+        ("POST", "/api/v1/namespaces/test/pods/minimal/eviction", eviction, 422),
+    ] {
+        let media = if method == "PATCH" { MERGE } else { JSON };
+        assert_eq!(send(&cluster, method, path, media, &body).await?.0, code, "{method} {path} {body}");
+    }
+    let gadgets = "/apis/stored.example.org/v2/gadgets";
+    tokio::time::timeout(crate::client::PATIENCE, async {
+        while !matches!(send(&cluster, "POST", &format!("{gadgets}?dryRun=All"), JSON, &gadget).await, Ok((201, _))) {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    })
+    .await?;
+    assert_eq!(send(&cluster, "PUT", &format!("{gadgets}/missing"), "", &gadget).await?.0, 404);
+    Ok(())
+}
