@@ -185,10 +185,8 @@ fn check_type(value: &mut Value, kind: &Kind, kinds: &Registry, body: &Body, ins
     let is_left_out_or = |key: &str, expected: &str| {
         map.get(key).is_none_or(|found| found.is_null() || found == "" || found == expected)
     };
-    if kind.is_of_kubernetes()
-        && is_left_out_or("kind", &kind.kind)
-        && is_left_out_or("apiVersion", &kind.api_version())
-    {
+    let is_implied = is_left_out_or("kind", &kind.kind) && is_left_out_or("apiVersion", &kind.api_version());
+    if kind.is_of_kubernetes() && is_implied {
         // For a built-in kind either may be left out: the path says what it is.
         map.insert("kind".into(), kind.kind.clone().into());
         map.insert("apiVersion".into(), kind.api_version().into());
