@@ -66,7 +66,7 @@ fn all<'b, 'v>(
     most: usize,
 ) -> Result<CowVal<'b, 'v>, ExecutionError> {
     let found = pattern(value, by, budget)?.find_all(string(value)?, most);
-    Ok(CowVal::owned(texts(found.into_iter())))
+    Ok(CowVal::owned(texts(found)))
 }
 
 /// The pattern that a text is asked for, paid for.

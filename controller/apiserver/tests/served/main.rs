@@ -27,6 +27,7 @@ mod scale;
 mod service_ranges;
 mod sign_in;
 mod upstream;
+mod validation;
 mod webhooks;
 
 #[path = "../support/backend.rs"]
