@@ -77,7 +77,7 @@ pub fn pod_requests(pod: &Pod) -> List {
     let mut total = totals(pod, "requests");
     for (name, more) in pod.spec.iter().flat_map(|spec| spec.overhead.iter().flatten()) {
         let Ok(more) = Parsed::parse(&more.0) else { continue };
-        let sum = total.remove(name).map_or(more.clone(), |own| own + more);
+        let sum = total.remove(name).map_or(more, |own| own + more);
         total.insert(name.clone(), sum);
     }
     total.into_iter().map(|(name, amount)| (name, Quantity(amount.to_string()))).collect()
