@@ -73,7 +73,8 @@ impl Offer<'_> {
         match name {
             "pods" => Some(self.max_pods.into()),
             "cpu" => Some(self.capacity.cpu_millis),
-            "memory" => Some(self.capacity.memory_bytes),
+            // Zero means an eviction threshold above the capacity, which node pressure handles.
+            "memory" => Some(self.capacity.memory_bytes).filter(|bytes| *bytes > 0),
             "ephemeral-storage" => Some(self.capacity.ephemeral_storage_bytes).filter(|bytes| *bytes > 0),
             _ => amount(self.node?.status.as_ref()?.allocatable.as_ref(), name),
         }
