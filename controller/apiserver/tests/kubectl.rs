@@ -378,7 +378,7 @@ async fn a_new_kind(binary: &Binary) -> anyhow::Result<()> {
         ("get boats --field-selector=spec.sail=red -o name", "", "", 0),
         ("explain boats.spec.crew", "role", "", 0),
         ("explain boats.spec.sail", "Colour of the sail.", "", 0),
-        ("explain boats", "Name, namespace, labels", "", 0),
+        ("explain boats", "name, namespace, labels", "", 0),
         ("patch boat skiff --type=merge -p {\"spec\":{\"meters\":0}}", "", "must be greater than 0", 1),
         ("label boat skiff a=b", "labeled", "", 0),
         ("describe boat skiff", "Sail:", "", 0),
