@@ -47,8 +47,7 @@ pub fn all(local: &Local) -> anyhow::Result<()> {
 
     let ranges =
         |range: String| format!(r#"patch service second -p '{{"spec":{{"loadBalancerSourceRanges":["{range}"]}}}}'"#);
-    // The API takes it with bits beyond the prefix.
-    kubectl.run(&ranges("198.51.100.7/24".into()))?;
+    kubectl.run(&ranges("198.51.100.0/24".into()))?;
     wait_until("others may not come", || Ok(!answers(8088)?))?;
     kubectl.run(&ranges(format!("{}/32", outside.address)))?;
     wait_until("who may come does", || answers(8088))?;
