@@ -53,15 +53,13 @@ fn requests_from_limits(resources: &mut Map<String, Value>) {
 
 /// `podIP` is the first of `podIPs`; a writer may give either.
 fn pair_addresses(pod: &mut Map<String, Value>) {
-    for (one, many) in [("podIP", "podIPs"), ("hostIP", "hostIPs")] {
-        let Some(status) = pod.get_mut("status").and_then(Value::as_object_mut) else { return };
-        let single = status.get(one).and_then(Value::as_str).unwrap_or("").to_string();
-        let first = status.get(many).and_then(|l| l.pointer("/0/ip")).and_then(Value::as_str).unwrap_or("").to_string();
-        if !single.is_empty() && single != first {
-            status.insert(many.into(), json!([{"ip": single}]));
-        } else if single.is_empty() && !first.is_empty() {
-            status.insert(one.into(), first.into());
-        }
+    let Some(status) = pod.get_mut("status").and_then(Value::as_object_mut) else { return };
+    let single = text(status, "podIP").to_string();
+    let first = status.get("podIPs").and_then(|l| l.pointer("/0/ip")).and_then(Value::as_str).unwrap_or("").to_string();
+    if !single.is_empty() && single != first {
+        status.insert("podIPs".into(), json!([{"ip": single}]));
+    } else if single.is_empty() && !first.is_empty() {
+        status.insert("podIP".into(), first.into());
     }
 }
 

@@ -73,8 +73,9 @@ fn keep_allocated(new: &mut Value, old: &Value) {
 /// Fields of the old type that the writer did not touch go when the type changes.
 fn drop_what_the_type_lacks(new: &mut Value, old: &Value) {
     let untouched = |new: &Value, key: &str| meta::at(new, &["spec", key]) == meta::at(old, &["spec", key]);
-    let needs_external_policy =
-        |obj: &Value| has_node_ports(obj) || !meta::list_at(obj, &["spec", "externalIPs"]).is_empty();
+    let needs_external_policy = |obj: &Value| {
+        has_node_ports(obj) || kind(obj) == "ClusterIP" && !meta::list_at(obj, &["spec", "externalIPs"]).is_empty()
+    };
     if has_cluster_ip(old) && !has_cluster_ip(new) && untouched(new, "clusterIP") {
         for key in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
             set_member(new, "spec", key, None);

@@ -130,7 +130,7 @@ pub(crate) fn policy_status(errs: &mut Errors, object: &Value) {
     for (warning, at) in indexed(field(status, "typeChecking"), "expressionWarnings", &path.child("typeChecking")) {
         required(errs, warning, "warning", &at);
         required_formatted(errs, warning, "fieldRef", &at, |path| {
-            let is_path = path.chars().all(|c| c.is_alphanumeric() || "._-[] ".contains(c));
+            let is_path = path.chars().all(|c| c.is_alphanumeric() || "._-[] /:*%".contains(c));
             if is_path { Vec::new() } else { vec!["must be a JSONPath, such as spec.validations[0].expression".into()] }
         });
     }
@@ -237,7 +237,9 @@ fn wildcards(errs: &mut Errors, resources: &[Value], at: &Path) {
         let detail = "if '*/*' is present, must not specify other resources";
         errs.push(FieldError::invalid(at, resources.to_vec(), detail));
     }
-    if given.contains(&"*") && given.iter().any(|one| *one != "*" && !one.contains('/')) {
+    // Upstream looks only at the last resource without a subresource.
+    let last = given.iter().rfind(|one| !one.is_empty() && !one.contains('/'));
+    if given.contains(&"*") && last.is_some_and(|one| *one != "*") {
         let detail = "if '*' is present, must not specify other resources without subresources";
         errs.push(FieldError::invalid(at, resources.to_vec(), detail));
     }

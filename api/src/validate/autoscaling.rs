@@ -3,8 +3,8 @@
 //! Source of the rules: Kubernetes API reference, "HorizontalPodAutoscaler" of autoscaling/v2.
 
 use super::check::{
-    Errors, NEGATIVE, Path, field, formatted_or_empty, int, invalid_all, list, one_of, one_of_if_set, quantity,
-    required, some, text,
+    Errors, NEGATIVE, Path, field, formatted_or_empty, int, invalid_all, list, non_negative, one_of, one_of_if_set,
+    quantity, required, some, text,
 };
 use super::error::FieldError;
 use crate::meta::names;
@@ -39,7 +39,8 @@ pub(crate) fn autoscaler(errs: &mut Errors, obj: &Value) {
     }
     reference(errs, spec.get("scaleTargetRef"), &path.child("scaleTargetRef"));
     let (target, at) = (field(spec, "scaleTargetRef"), path.child("scaleTargetRef.apiVersion"));
-    if !text(target, "apiVersion").contains('/') && text(target, "kind") != "ReplicationController" {
+    let (group, _) = crate::kinds::split_api_version(text(target, "apiVersion"));
+    if group.is_empty() && text(target, "kind") != "ReplicationController" {
         errs.push(FieldError::invalid(at, text(target, "apiVersion"), "apiVersion must specify API group"));
     }
     if min == Some(0)
@@ -203,6 +204,12 @@ fn scaling(errs: &mut Errors, rules: &Value, at: &Path) {
                 errs.push(FieldError::invalid(at.child(key), number, detail));
             }
         }
+    }
+}
+
+pub(crate) fn status(errs: &mut Errors, obj: &Value) {
+    for key in ["currentReplicas", "desiredReplicas"] {
+        non_negative(errs, field(obj, "status"), key, &Path::new("status"));
     }
 }
 

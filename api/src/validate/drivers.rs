@@ -189,7 +189,7 @@ pub(crate) fn attributes_class(errs: &mut Errors, object: &Value) {
     if meta::map_at(object, &["parameters"]).is_none_or(serde_json::Map::is_empty) {
         errs.push(FieldError::required(root.child("parameters"), "must contain at least one key/value pair"));
     }
-    super::storage::parameters(errs, object, false);
+    super::storage::parameters(errs, object);
 }
 
 pub(crate) fn attributes_class_change(errs: &mut Errors, new: &Value, old: &Value) {

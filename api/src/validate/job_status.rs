@@ -57,7 +57,7 @@ fn counts(errs: &mut Errors, spec: &Value, status: &Value, was: &Value, path: &P
     // An indexed Job that is scaled down loses the indexes that are out of range.
     let may_shrink = text(spec, "completionMode") == "Indexed"
         && (int(spec, "completions") == int(spec, "parallelism")
-            || some(status, "completedIndexes") != some(was, "completedIndexes"));
+            || index_ranges(text(was, "completedIndexes"), int(spec, "completions").unwrap_or(0)).is_err());
     for key in ["failed", "succeeded"] {
         if count(status, key) < count(was, key) && !(key == "succeeded" && may_shrink) {
             errs.push(FieldError::invalid(

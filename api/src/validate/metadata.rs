@@ -214,3 +214,11 @@ pub(crate) fn namespace_finalizer(errs: &mut Errors, name: &Value, path: &Path) 
         ));
     }
 }
+
+/// For kinds whose name follows from their spec: `generateName` may only be that name.
+pub(crate) fn fixed_prefix(errs: &mut Errors, obj: &Value, name: &str) {
+    let prefix = meta::generate_name(obj);
+    if !prefix.is_empty() && prefix != name {
+        errs.push(FieldError::invalid("metadata.generateName", prefix, format!("must be {name:?} or empty")));
+    }
+}

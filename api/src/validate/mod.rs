@@ -101,6 +101,7 @@ pub fn ephemeral_containers(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldE
 fn pod_subresource(kind: &Kind, new: &Value, old: &Value) -> Errors {
     ratchet(kind, new, old, |errs, new, old| {
         metadata::update(errs, new, old);
+        metadata::revalidate(errs, new, metadata::subdomain);
         pod::whole(errs, new);
     })
 }
@@ -136,5 +137,12 @@ pub fn approval(new: &Value, old: &Value) -> Vec<FieldError> {
     metadata::update_of_any(&mut errs, new, old);
     metadata::update(&mut errs, new, old);
     certificates::change(&mut errs, new, old, true);
+    errs
+}
+
+/// What is wrong with a Service's cluster IPs and IP families. Upstream reports these errors before all others, and alone.
+pub fn service_addresses(service: &Value) -> Vec<FieldError> {
+    let mut errs = Errors::new();
+    service::cluster_ips(&mut errs, check::field(service, "spec"), &check::Path::new("spec"));
     errs
 }

@@ -185,7 +185,7 @@ fn ingress_path(errs: &mut Errors, entry: &Value, path: &Path) {
     let target = text(entry, "path");
     let at = path.child("path");
     match some(entry, "pathType").and_then(Value::as_str) {
-        None => errs.push(FieldError::required(path.child("pathType"), "pathType must be specified")),
+        None => return errs.push(FieldError::required(path.child("pathType"), "pathType must be specified")),
         Some("Exact" | "Prefix") => {
             if !target.starts_with('/') {
                 errs.push(FieldError::invalid(&at, target, "must be an absolute path"));

@@ -236,7 +236,7 @@ fn external_traffic(errs: &mut Errors, spec: &Value, path: &Path) {
     }
 }
 
-fn cluster_ips(errs: &mut Errors, spec: &Value, path: &Path) {
+pub(super) fn cluster_ips(errs: &mut Errors, spec: &Value, path: &Path) {
     if text(spec, "type") == "ExternalName" {
         return;
     }
@@ -260,6 +260,14 @@ fn cluster_ips(errs: &mut Errors, spec: &Value, path: &Path) {
             "None" => {}
             ip => cluster_ip(errs, &at, i, ip, families.get(i).and_then(Value::as_str)),
         }
+    }
+    let is_v6 = |ip: &Value| Some(ip.as_str()?.parse::<IpAddr>().ok()?.is_ipv6());
+    if matches!(ips, [one, other] if is_v6(one).is_some() && is_v6(one) == is_v6(other)) {
+        errs.push(FieldError::invalid(
+            &at,
+            shown(spec, "clusterIPs"),
+            "may specify no more than one IP for each IP family",
+        ));
     }
     if ips.len() > 2 {
         errs.push(FieldError::invalid(&at, shown(spec, "clusterIPs"), "may only hold up to 2 values"));

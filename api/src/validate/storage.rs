@@ -208,6 +208,15 @@ pub(crate) fn volume(errs: &mut Errors, obj: &Value) {
         invalid_all(errs, &path.child("storageClassName"), class, names::dns1123_subdomain(class));
     }
     one_of_if_set(errs, spec, "volumeMode", &path, &["Block", "Filesystem"]);
+    if some(spec, "volumeAttributesClassName").is_some() {
+        required_formatted(errs, spec, "volumeAttributesClassName", &path, names::dns1123_subdomain);
+        if some(spec, "csi").is_none() {
+            errs.push(FieldError::required(
+                path.child("csi"),
+                "has to be specified when using volumeAttributesClassName",
+            ));
+        }
+    }
 }
 
 /// The spec of a volume that a VolumeAttachment carries in place of a PersistentVolume.
@@ -277,15 +286,6 @@ fn volume_source(errs: &mut Errors, spec: &Value, path: &Path) {
         let detail = "may not be 'recycle' for a hostPath mount of '/'";
         errs.push(FieldError::forbidden(path.child("persistentVolumeReclaimPolicy"), detail));
     }
-    if some(spec, "volumeAttributesClassName").is_some() {
-        required_formatted(errs, spec, "volumeAttributesClassName", path, names::dns1123_subdomain);
-        if some(spec, "csi").is_none() {
-            errs.push(FieldError::required(
-                path.child("csi"),
-                "has to be specified when using volumeAttributesClassName",
-            ));
-        }
-    }
 }
 
 fn csi(errs: &mut Errors, source: &Value, at: &Path) {
@@ -338,7 +338,7 @@ pub(crate) fn storage_class(errs: &mut Errors, obj: &Value) {
         one_of_if_set(errs, obj, "reclaimPolicy", &root, &["Delete", "Retain"]);
     }
     one_of_if_set(errs, obj, "volumeBindingMode", &root, &["Immediate", "WaitForFirstConsumer"]);
-    parameters(errs, obj, true);
+    parameters(errs, obj);
     // Upstream reports an empty term as a duplicate.
     let mut terms = BTreeSet::from([BTreeMap::new()]);
     for (term, at) in indexed(obj, "allowedTopologies", &root) {
@@ -383,12 +383,12 @@ fn topology_term<'a>(errs: &mut Errors, term: &'a Value, path: &Path) -> BTreeMa
 }
 
 /// The `parameters` of a StorageClass or VolumeAttributesClass.
-pub(crate) fn parameters(errs: &mut Errors, obj: &Value, allows_empty_values: bool) {
+pub(crate) fn parameters(errs: &mut Errors, obj: &Value) {
     const COUNT_MAX: usize = 512;
     const BYTES_MAX: usize = 256 * 1024;
     at_most(errs, obj, "parameters", &Path::new(""), COUNT_MAX);
     let all = || entries(obj, "parameters").map(|(key, value)| (key, value.as_str().unwrap_or_default()));
-    if all().any(|(key, value)| key.is_empty() || value.is_empty() && !allows_empty_values) {
+    if all().any(|(key, _)| key.is_empty()) {
         errs.push(FieldError::invalid("parameters", "", "field can not be empty."));
     }
     if all().map(|(key, value)| key.len() + value.len()).sum::<usize>() > BYTES_MAX {

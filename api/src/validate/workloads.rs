@@ -332,7 +332,12 @@ pub(crate) fn status_counts(errs: &mut Errors, obj: &Value, old: &Value) {
         non_negative(errs, status, key, &path);
     }
     let count = |key: &str| int(status, key).unwrap_or(0);
-    for key in ["readyReplicas", "availableReplicas", "updatedReplicas", "fullyLabeledReplicas", "currentReplicas"] {
+    let own: &[&str] = match meta::kind(obj) {
+        "Deployment" => &["updatedReplicas"],
+        "StatefulSet" => &["updatedReplicas", "currentReplicas"],
+        _ => &["fullyLabeledReplicas"],
+    };
+    for &key in ["readyReplicas", "availableReplicas"].iter().chain(own) {
         if count(key) > count("replicas") {
             errs.push(FieldError::invalid(path.child(key), count(key), "cannot be greater than status.replicas"));
         }

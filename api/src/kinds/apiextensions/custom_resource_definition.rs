@@ -82,7 +82,6 @@ impl Rules for CustomResourceDefinition {
 
     fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
         validate::definition::accepted_names(errs, new);
-        validate::definition::stored_versions(errs, new);
     }
 
     fn deletion(&self) -> Deletion {

@@ -40,6 +40,8 @@ impl Rules for APIService {
 
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
         validate::api_service::all(errs, object);
+        let spec = |key| meta::str_at(object, &["spec", key]);
+        validate::metadata::fixed_prefix(errs, object, &format!("{}.{}", spec("version"), spec("group")));
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -63,7 +65,7 @@ impl Rules for APIService {
     }
 
     fn prepare_status_update(&self, new: &mut Value, old: &Value) {
-        strategy::keep_user_metadata(new, old);
+        strategy::keep_metadata(new, old, &["labels", "annotations", "finalizers", "ownerReferences"]);
     }
 
     fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {

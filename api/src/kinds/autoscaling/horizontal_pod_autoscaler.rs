@@ -23,12 +23,20 @@ fn named(kind: Kind) -> Kind {
 struct V2;
 
 impl Rules for V2 {
+    fn revalidates_metadata(&self) -> bool {
+        false
+    }
+
     fn defaults(&self, object: &mut Map<String, Value>) {
         fill(object, "v2");
     }
 
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
         validate::autoscaling::autoscaler(errs, object);
+    }
+
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::autoscaling::status(errs, new);
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -51,6 +59,10 @@ impl Rules for V2 {
 struct V1;
 
 impl Rules for V1 {
+    fn revalidates_metadata(&self) -> bool {
+        false
+    }
+
     fn defaults(&self, object: &mut Map<String, Value>) {
         fill(object, "v1");
     }
@@ -59,6 +71,10 @@ impl Rules for V1 {
         let mut object = object.clone();
         crate::autoscaling::to_v2(&mut object);
         validate::autoscaling::autoscaler(errs, &object);
+    }
+
+    fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::autoscaling::status(errs, new);
     }
 
     fn columns(&self) -> Vec<Column> {

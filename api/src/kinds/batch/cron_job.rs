@@ -9,6 +9,10 @@ pub(super) fn kind() -> Kind {
 struct CronJob;
 
 impl Rules for CronJob {
+    fn revalidates_metadata(&self) -> bool {
+        false
+    }
+
     fn defaults(&self, object: &mut Map<String, Value>) {
         defaults::workloads::cron_job(object);
     }

@@ -47,6 +47,10 @@ const EXPIRATION_SECONDS_MIN: i64 = 600;
 struct CertificateSigningRequest;
 
 impl Rules for CertificateSigningRequest {
+    fn revalidates_metadata(&self) -> bool {
+        false
+    }
+
     fn prepare_update(&self, new: &mut Value, old: &Value) {
         strategy::set_or_remove(new, "spec", old.get("spec").cloned());
     }

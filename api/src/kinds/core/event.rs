@@ -55,4 +55,8 @@ impl Rules for Event {
     fn convert(&self, object: &mut Value) {
         events::to_core(object);
     }
+
+    fn name_rule(&self) -> NameRule {
+        validate::metadata::segment
+    }
 }

@@ -9,6 +9,10 @@ pub(super) fn kind() -> Kind {
 struct ResourceQuota;
 
 impl Rules for ResourceQuota {
+    fn revalidates_metadata(&self) -> bool {
+        false
+    }
+
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
         validate::policy::quota(errs, object);
     }

@@ -16,6 +16,10 @@ pub(super) fn kind() -> Kind {
 struct Service;
 
 impl Rules for Service {
+    fn revalidates_metadata(&self) -> bool {
+        false
+    }
+
     fn defaults(&self, object: &mut Map<String, Value>) {
         defaults::network::service(object);
     }

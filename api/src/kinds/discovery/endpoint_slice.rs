@@ -61,4 +61,11 @@ impl Rules for EndpointSlice {
             age(obj, now),
         ]
     }
+
+    /// Endpoints that did not change are not validated again, as upstream.
+    fn validate_change_last(&self, errs: &mut Vec<FieldError>, new: &Value, old: &Value) {
+        if new.get("endpoints") == old.get("endpoints") {
+            errs.retain(|error| !error.field.starts_with("endpoints"));
+        }
+    }
 }

@@ -30,4 +30,8 @@ impl Rules for ServiceCidr {
     fn revalidates_metadata(&self) -> bool {
         false
     }
+
+    fn prepare_status_update(&self, new: &mut Value, old: &Value) {
+        strategy::keep_user_metadata(new, old);
+    }
 }

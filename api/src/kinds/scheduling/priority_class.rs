@@ -13,6 +13,10 @@ const PRIORITY_MAX: i64 = 1_000_000_000;
 struct PriorityClass;
 
 impl Rules for PriorityClass {
+    fn revalidates_metadata(&self) -> bool {
+        false
+    }
+
     fn defaults(&self, object: &mut Map<String, Value>) {
         defaults::or(object, "preemptionPolicy", "PreemptLowerPriority");
     }

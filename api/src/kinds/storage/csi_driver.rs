@@ -10,6 +10,10 @@ pub(super) fn kind() -> Kind {
 struct CSIDriver;
 
 impl Rules for CSIDriver {
+    fn revalidates_metadata(&self) -> bool {
+        false
+    }
+
     fn validate(&self, errs: &mut Vec<FieldError>, object: &Value) {
         validate::drivers::driver(errs, object);
     }

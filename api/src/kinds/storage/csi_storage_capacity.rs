@@ -27,4 +27,8 @@ impl Rules for CSIStorageCapacity {
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         vec![text(object, &["storageClassName"]), crate::table::storage::size(object, &["capacity"])]
     }
+
+    fn must_name_version(&self) -> bool {
+        true
+    }
 }

@@ -43,10 +43,19 @@ impl Rules for VolumeAttachment {
     }
 
     fn validate_status(&self, errs: &mut Vec<FieldError>, new: &Value, _old: &Value) {
+        validate::metadata::revalidate(errs, new, self.name_rule());
         validate::drivers::attachment_status(errs, new);
     }
 
     fn is_returned_by_deletion(&self) -> bool {
         true
+    }
+
+    fn must_name_version(&self) -> bool {
+        true
+    }
+
+    fn prepare_status_update(&self, new: &mut Value, old: &Value) {
+        strategy::keep_user_metadata(new, old);
     }
 }

@@ -12,6 +12,7 @@ use std::collections::HashSet;
 
 /// How deeply schemas may be nested.
 const DEPTH_MAX: usize = 64;
+pub(super) const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
 const LIST_TYPE: &str = "x-kubernetes-list-type";
 const MAP_TYPE: &str = "x-kubernetes-map-type";
 const MAP_KEYS: &str = "x-kubernetes-list-map-keys";
@@ -34,7 +35,7 @@ pub(super) fn check(errs: &mut Errors, schema: &Value, path: &Path, depth: usize
     }
     let mut is_readable = supported(errs, schema, path);
     if !text(schema, "type").is_empty() {
-        one_of(errs, schema, "type", path, &["array", "boolean", "integer", "number", "object", "string"]);
+        one_of(errs, schema, "type", path, &TYPES);
     }
     if flag(schema, "uniqueItems") {
         errs.push(FieldError::forbidden(

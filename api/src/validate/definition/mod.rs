@@ -27,6 +27,7 @@ pub(crate) fn name(errs: &mut Errors, object: &Value) {
         let detail = "must be spec.names.plural+\".\"+spec.group";
         errs.push(FieldError::invalid("metadata.name", meta::name(object), detail));
     }
+    super::metadata::fixed_prefix(errs, object, &expect);
     let path = Path::new("metadata").child("annotations").key(approval::ANNOTATION);
     match Approval::of(object) {
         Some(missing @ Approval::Missing) => errs.push(FieldError::required(path, missing.told(object))),
@@ -339,8 +340,8 @@ pub(crate) fn stored_versions(errs: &mut Errors, object: &Value) {
             errs.push(FieldError::invalid(path.index(i), stored.clone(), "must appear in spec.versions"));
         }
     }
-    let storage = versions.iter().find(|v| flag(v, "storage")).map(|v| text(v, "name"));
-    if let Some(storage) = storage.filter(|storage| !stored.iter().any(|s| s == storage)) {
+    let mut storage = versions.iter().filter(|v| flag(v, "storage")).map(|v| text(v, "name"));
+    if let Some(storage) = storage.find(|storage| !stored.iter().any(|s| s == storage)) {
         errs.push(FieldError::invalid(path, stored, format!("must have the storage version {storage}")));
     }
 }

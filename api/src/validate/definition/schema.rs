@@ -27,7 +27,12 @@ pub(super) fn check(errs: &mut Errors, schema: &Value, path: &Path) {
         errs.push(FieldError::forbidden(path.child("nullable"), "nullable cannot be true at the root"));
     }
     // This also bounds the depth of what follows.
-    if keywords::check(errs, schema, path, 0) {
+    let is_readable = keywords::check(errs, schema, path, 0);
+    if is_readable && names_dialect(schema) {
+        if errs.len() == first {
+            errs.push(FieldError::invalid(path, "", "$schema is not supported"));
+        }
+    } else if is_readable {
         let before = errs.len();
         structure(errs, schema, Level::Root, path);
         compositions(schema, path).for_each(|(inner, at)| declared(errs, inner, &at, schema, path));
@@ -66,14 +71,14 @@ fn kind(errs: &mut Errors, schema: &Value, level: Level, path: &Path) {
     let (kind, at) = (text(schema, "type"), path.child("type"));
     if flag(schema, EMBEDDED) && kind != "object" {
         errs.push(FieldError::invalid(at, kind, format!("must be object if {EMBEDDED} is true")));
-    } else if kind.is_empty() && (level == Level::Root || !flag(schema, INT_OR_STRING) && !flag(schema, PRESERVE)) {
+    } else if kind.is_empty() && (level == Level::Root || !flag(schema, INT_OR_STRING)) && !flag(schema, PRESERVE) {
         let detail = match level {
             Level::Root => "must not be empty at the root",
             Level::Item => "must not be empty for specified array items",
             Level::Field => "must not be empty for specified object fields",
         };
         errs.push(FieldError::required(at, detail));
-    } else if level == Level::Root && kind != "object" {
+    } else if level == Level::Root && !matches!(kind, "" | "object") {
         errs.push(FieldError::invalid(at, kind, "must be object at the root"));
     }
 }
@@ -121,9 +126,12 @@ fn compositions<'a>(schema: &'a Value, path: &'a Path) -> impl Iterator<Item = (
 
 /// The compositions of a schema. With `allows_types`, an `anyOf` may spell out "integer or string", there or in the first `allOf`.
 fn narrowings(errs: &mut Errors, schema: &Value, path: &Path, allows_types: bool) {
-    let types = json!([{"type": "integer"}, {"type": "string"}]);
+    let is_type =
+        |one: &Value, kind: &str| crate::meta::equal_but(one, &json!({"type": kind}), &["example", "externalDocs"]);
+    let are_types =
+        |all: &[Value]| matches!(all, [first, second] if is_type(first, "integer") && is_type(second, "string"));
     let spelled_out = [schema, list(schema, "allOf").first().unwrap_or(&Value::Null)]
-        .map(|holder| some(holder, "anyOf").filter(|all| allows_types && **all == types));
+        .map(|holder| some(holder, "anyOf").filter(|_| allows_types && are_types(list(holder, "anyOf"))));
     for (inner, at) in compositions(schema, path) {
         if spelled_out[0].is_some() && list(schema, "anyOf").iter().any(|one| std::ptr::eq(one, inner)) {
             continue;
@@ -191,6 +199,10 @@ fn defaults(errs: &mut Errors, schema: &Value, path: &Path) {
         let mut found = Vec::new();
         Constraints::read(schema).check(default, None, &mut found);
         let at = String::from(path.child("default"));
+        let kind = text(schema, "type");
+        if !kind.is_empty() && !keywords::TYPES.contains(&kind) {
+            errs.push(FieldError::invalid(&at, default.clone(), format!("must be of type {kind}")));
+        }
         if has_unknown_fields(schema, default) {
             errs.push(FieldError::invalid(&at, default.clone(), "must not have unknown fields"));
         }
@@ -227,6 +239,14 @@ fn has_unknown_fields(schema: &Value, value: &Value) -> bool {
         }
         _ => false,
     }
+}
+
+/// Whether `$schema` is set anywhere in the schema.
+fn names_dialect(schema: &Value) -> bool {
+    let single = ["items", "additionalProperties", "not"].into_iter().filter_map(|key| some(schema, key));
+    let listed = ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|key| list(schema, key));
+    let properties = entries(schema, "properties").map(|(_, inner)| inner);
+    is_set(schema, "$schema") || single.chain(listed).chain(properties).any(names_dialect)
 }
 
 #[cfg(test)]

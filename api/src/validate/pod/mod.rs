@@ -171,9 +171,9 @@ fn host_aliases(errs: &mut Errors, spec: &Value, path: &Path) {
         let at = path.index(i);
         let ip = text(alias, "ip");
         invalid_all(errs, &at.child("ip"), ip, names::ip(ip));
-        for hostname in list(alias, "hostnames") {
+        for (hostname, at) in indexed(alias, "hostnames", &at) {
             let hostname = hostname.as_str().unwrap_or_default();
-            invalid_all(errs, &at.child("hostnames"), hostname, names::dns1123_subdomain(hostname));
+            invalid_all(errs, &at, hostname, names::dns1123_subdomain(hostname));
         }
     }
 }

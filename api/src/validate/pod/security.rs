@@ -282,7 +282,7 @@ pub(crate) fn os(errs: &mut Errors, spec: &Value, name: &str, path: &Path) {
         }
     }
     if some(spec, "shareProcessNamespace").is_some() {
-        errs.push(FieldError::forbidden(pod_path.child("shareProcessNamespace"), detail));
+        errs.push(FieldError::forbidden(path.child("shareProcessNamespace"), detail));
     }
     for (at, context) in contexts {
         for key in LINUX_ONLY_CONTAINER {

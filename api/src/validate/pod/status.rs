@@ -24,6 +24,11 @@ pub(crate) fn status_update(errs: &mut Errors, new: &Value, old: &Value) {
     for key in ["podIPs", "hostIPs"] {
         addresses(errs, list(status, key), &path.child(key));
     }
+    if let Some(first) = list(status, "hostIPs").first().map(|entry| text(entry, "ip"))
+        && first != text(status, "hostIP")
+    {
+        errs.push(FieldError::invalid("status.hostIPs[0].ip", first, "must be equal to `hostIP`"));
+    }
     transitions(errs, new, old, &path);
     for (condition, at) in indexed(status, "conditions", &path) {
         let kind = text(condition, "type");

@@ -119,12 +119,7 @@ pub async fn runtime_class(admission: &Admission<'_>, pod: &mut Value) -> Result
     let name = meta::str_at(pod, &["spec", "runtimeClassName"]).to_string();
     let own = meta::at(pod, &["spec", "overhead"]).filter(|o| o.as_object().is_some_and(|m| !m.is_empty())).cloned();
     if name.is_empty() {
-        return match own {
-            Some(_) => {
-                refuse(pod, "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead".into())
-            }
-            None => Ok(()),
-        };
+        return Ok(());
     }
     let key = keys::object_of("node.k8s.io", "runtimeclasses", "", &name);
     let Some(class) = admission.state.read_key(&key, Fresh::Linearizable).await? else {
@@ -136,10 +131,7 @@ pub async fn runtime_class(admission: &Admission<'_>, pod: &mut Value) -> Result
         (Some(own), Some(fixed)) if own != fixed => {
             return refuse(pod, "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".into());
         }
-        (Some(_), None) => {
-            let why = "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
-            return refuse(pod, why.into());
-        }
+
         (None, Some(fixed)) => pod["spec"]["overhead"] = fixed.clone(),
         _ => {}
     }
@@ -169,4 +161,25 @@ pub async fn runtime_class(admission: &Admission<'_>, pod: &mut Value) -> Result
         pod["spec"]["tolerations"] = Value::Array(tolerations);
     }
     Ok(())
+}
+
+/// A new pod's overhead must be that of its RuntimeClass. This runs after the webhooks, which could set another.
+pub async fn overhead(admission: &Admission<'_>, pod: &Value) -> Result<(), Status> {
+    let call = &admission.call;
+    let is_new_pod =
+        admission.operation == Operation::Create && call.kind.is("", "Pod") && call.info.subresource.is_empty();
+    let Some(own) = meta::at(pod, &["spec", "overhead"]).filter(|_| is_new_pod) else { return Ok(()) };
+    let class = match meta::str_at(pod, &["spec", "runtimeClassName"]) {
+        "" => None,
+        name => {
+            let key = keys::object_of("node.k8s.io", "runtimeclasses", "", name);
+            admission.state.read_key(&key, Fresh::Linearizable).await?.map(|class| class.decode())
+        }
+    };
+    let why = match class.as_ref().and_then(|class| meta::at(class, &["overhead", "podFixed"])) {
+        Some(fixed) if fixed == own => return Ok(()),
+        Some(_) => "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead",
+        None => "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead",
+    };
+    Err(admission.forbidden(meta::name(pod), why))
 }

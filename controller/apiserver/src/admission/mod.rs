@@ -156,6 +156,7 @@ impl Admission<'_> {
         optional::check(self, object)?;
         classes::one_default_priority(self, object).await?;
         classes::growth(self, object).await?;
+        classes::overhead(self, object).await?;
         networking::check(self, object).await?;
         certificates::check(self, object).await?;
         grants::refuse_escalation(self, object).await?;

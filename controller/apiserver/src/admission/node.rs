@@ -17,13 +17,11 @@ const RESTRICTED: &str = "node-restriction.kubernetes.io";
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 
-/// Nothing is placed on a new node before it has said that it is ready.
+/// Nothing is placed on a new node before the node controller has turned its conditions into taints, even if it is created ready.
 pub fn taint_until_ready(node: &mut Value) {
-    let ready = |c: &Value| meta::str_at(c, &["type"]) == "Ready" && meta::str_at(c, &["status"]) == "True";
-    let is_ready = meta::list_at(node, &["status", "conditions"]).iter().any(ready);
     let mut taints = meta::list_at(node, &["spec", "taints"]).to_vec();
     let has = taints.iter().any(|t| t["key"] == NOT_READY && t["effect"] == "NoSchedule");
-    if is_ready || has || !node.is_object() {
+    if has || !node.is_object() {
         return;
     }
     taints.push(json!({"key": NOT_READY, "effect": "NoSchedule"}));

@@ -1,6 +1,7 @@
 //! What a new pod gets from the cluster: its service account and token, tolerations, priority.
 
 use super::Admission;
+use crate::auth::pod_graph::used_by;
 use crate::metadata::random_suffix;
 use crate::outside::Outside;
 use crate::storage::read::Fresh;
@@ -18,7 +19,9 @@ const TOKEN_SECONDS: i64 = 3607;
 /// The account of the pod must be there; its token is mounted unless pod or account say no.
 pub async fn service_account(admission: &mut Admission<'_>, pod: &mut Value) -> Result<(), Status> {
     if meta::annotation(pod, MIRROR).is_some() {
-        return Ok(());
+        // The node restriction has stricter rules for a node's own mirror pods.
+        let Some(what) = credentials_of(pod).filter(|_| admission.call.user.node().is_none()) else { return Ok(()) };
+        return Err(admission.forbidden(meta::name(pod), &format!("a mirror pod may not reference {what}")));
     }
     let name = meta::name(pod).to_string();
     let account_name = match meta::str_at(pod, &["spec", "serviceAccountName"]) {
@@ -158,8 +161,30 @@ pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<
         return Err(admission.forbidden(meta::name(pod), &why));
     }
     pod["spec"]["priority"] = json!(value);
-    if meta::at(pod, &["spec", "preemptionPolicy"]).is_none() {
-        pod["spec"]["preemptionPolicy"] = json!(policy);
+    if let Some(given) = meta::at(pod, &["spec", "preemptionPolicy"]).and_then(Value::as_str)
+        && given != policy
+    {
+        let why = format!(
+            "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission controller \
+             computed {policy} from the given PriorityClass name"
+        );
+        return Err(admission.forbidden(meta::name(pod), &why));
     }
+    pod["spec"]["preemptionPolicy"] = json!(policy);
     Ok(())
+}
+
+/// The kind of credentials that a pod refers to, if any.
+fn credentials_of(pod: &Value) -> Option<&'static str> {
+    // Without the annotation of a mirror pod, whose references are ignored.
+    let bare = json!({"spec": pod["spec"]});
+    let volumes = meta::list_at(pod, &["spec", "volumes"]).iter();
+    let mut sources = volumes.flat_map(|volume| meta::list_at(volume, &["projected", "sources"]));
+    if !meta::str_at(pod, &["spec", "serviceAccountName"]).is_empty() {
+        Some("service accounts")
+    } else if used_by("", &bare).into_iter().any(|(resource, ..)| resource == "secrets") {
+        Some("secrets")
+    } else {
+        sources.any(|source| source.get("serviceAccountToken").is_some()).then_some("service account tokens")
+    }
 }

@@ -30,6 +30,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
     options::check(call, "CreateOptions")?;
     let kind = call.spoken()?;
     let mut sent = decode::object_of(call, &kind)?;
+    crate::verbs::create::check_namespace(call, &mut sent.clone())?;
     defaults::apply_defaults(&kind, &mut sent);
     metadata::track(&kind, None, &mut sent, &call.manager(), apply::Operation::Update, "token", state.now());
     Admission { state, call, operation: Operation::Create, old: None }.review(&mut sent).await?;
@@ -39,7 +40,11 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
     let given_name = meta::name(&sent);
     if !given_name.is_empty() && given_name != name {
         let error = FieldError::invalid("metadata.name", given_name, "must match the service account name");
-        return Err(Status::bad_request(error.to_string()));
+        return Err(Status::invalid("authentication.k8s.io", "TokenRequest", &name, &[error]));
+    }
+    if ![account_uid.as_str(), ""].contains(&meta::uid(&sent)) {
+        let why = format!("metadata.uid does not match the UID of the service account ({account_uid})");
+        return Err(Status::conflict("authentication.k8s.io", "TokenRequest", &name, &why));
     }
     let seconds = meta::i64_at(&sent, &["spec", "expirationSeconds"]).unwrap_or(DEFAULT_SECONDS);
     if let Some(detail) = refused_duration(seconds) {

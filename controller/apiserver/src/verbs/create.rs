@@ -114,10 +114,7 @@ async fn prepare(state: &State, call: &mut Call, object: &mut Value, is_asked: b
     let kind = call.kind.clone();
     strategy::prepare_for_create(&kind, object);
     let errors = validate::create(&kind, object);
-    if !errors.is_empty() {
-        return Err(Status::invalid(&kind.group, &kind.kind, meta::name(object), &errors));
-    }
-    crate::families::settle(&state.config, call, object, None)?;
+    super::validation::finish(state, call, object, None, errors).await?;
     let mut admission = Admission { state, call, operation: Operation::Create, old: None };
     admission.validate(object).await?;
     if !is_asked {

@@ -9,5 +9,6 @@ pub mod patch;
 pub mod read;
 pub mod selection;
 pub mod update;
+mod validation;
 pub mod versions;
 pub mod watch;

@@ -185,10 +185,7 @@ async fn attempt_change(
     let mut admission = Admission { state, call, operation: Operation::Update, old: Some(old) };
     admission.mutate(&mut new).await?;
     let errors = prepare(&kind, &subresource, &mut new, old);
-    if !errors.is_empty() {
-        return Err(Status::invalid(&kind.group, &kind.kind, meta::name(old), &errors));
-    }
-    crate::families::settle(&state.config, call, &mut new, Some(old))?;
+    super::validation::finish(state, call, &mut new, Some(old), errors).await?;
     let mut admission = Admission { state, call, operation: Operation::Update, old: Some(old) };
     admission.validate(&new).await?;
     admission.ask(&new).await?;

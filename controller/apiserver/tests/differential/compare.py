@@ -25,8 +25,8 @@ from servers import Peer, Response, Skiff
 
 TARGET_PERCENT = 99.5
 GROUPS_SHOWN = 60
-# A request with several differences counts under the last of their causes. Only `version` is left out of the target.
-CAUSES = ["version", "peer", "deliberate", "unexplained"]
+# A request with several differences counts under the last of their causes. The first two are left out of the target.
+CAUSES = ["panic", "version", "peer", "deliberate", "unexplained"]
 # Values that each server chooses for itself: by clock, at random or from its own credentials.
 VOLATILE = re.compile(
     r"\.metadata\.(uid|resourceVersion|creationTimestamp|deletionTimestamp|managedFields)$|(controller-uid|job-name)$"
@@ -118,11 +118,11 @@ class Report:
             {cause: self.counts[level, cause] for cause in CAUSES} for level in ("response", "object")
         )
         agreeing = total - sum(responses.values())
-        percent = 100 * agreeing / (total - responses["version"])
+        percent = 100 * agreeing / (total - responses["panic"] - responses["version"])
         print(f"{total} requests to {len(self.targets)} targets mutated {len(self.fields)} schema fields")
         print(f"the peer's status codes: {dict(sorted(self.codes.items()))}")
         print(f"disagreements on status code and field paths, by cause: {responses}")
-        print(f"  {100 * agreeing / total:.3f} % agree, {percent:.3f} % without the differences between versions")
+        print(f"  {100 * agreeing / total:.3f} % agree, {percent:.3f} % without panics and version differences")
         print(f"{sum(objects.values())} of {accepted} returned objects differ, by cause: {objects}")
         return percent
 

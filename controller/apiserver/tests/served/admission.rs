@@ -86,6 +86,8 @@ async fn what_a_pod_gets_by_its_priority_class() -> anyhow::Result<()> {
     check(json!({"priorityClassName": "batch"}), Ok((-5, "Never"))).await;
     check(json!({"priorityClassName": "batch", "priority": -5}), Ok((-5, "Never"))).await;
     check(json!({"priorityClassName": "batch", "priority": 9}), Err("must not be provided in pod spec")).await;
+    check(json!({"priorityClassName": "batch", "preemptionPolicy": "Never"}), Ok((-5, "Never"))).await;
+    check(json!({"priorityClassName": "batch", "preemptionPolicy": lower}), Err("computed Never")).await;
     check(json!({"priorityClassName": "none"}), Err("no PriorityClass with name none was found")).await;
     let second = class("other", json!({"value": 1, "globalDefault": true})).await.expect_err("there is one already");
     assert!(second.to_string().contains("usual is already marked as default"), "{second}");

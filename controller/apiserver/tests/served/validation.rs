@@ -9,6 +9,28 @@ use std::collections::{BTreeSet, HashMap};
 
 const JSON: &str = "application/json";
 const MERGE: &str = "application/merge-patch+json";
+/// Signing requests with keys that kube-apiserver accepts and ring cannot verify.
+const P521: &str = "-----BEGIN CERTIFICATE REQUEST-----
+MIIBTzCBsQIBADAMMQowCAYDVQQDDAFhMIGbMBAGByqGSM49AgEGBSuBBAAjA4GG
+AAQB4JpiOML+vqwiosV/hsmJWRdQhzgp+NZMH/Tbz+pokqYuJtR04C4cnYd4OFEC
++l6pcwsP09acSzrekayurqbfwwkBM7O0/WeJUsni/RtMGOu9mGvMK0/+0JdaW/jU
+J48dgdsU/TIGN8QLBo1ceGqlkuznAXAZtw+1Ejsobfh+QK7hIlugADAKBggqhkjO
+PQQDAgOBjAAwgYgCQgGg/puFQwnpn9uvD2hSd+sdKDIOFqagH9jF0tJOTl7FUg85
+TeQ0SHnH0bSrW8gmaYY0ThwSXiN0IKxLh8L2LpVBrQJCARl7nHCumi7sn7YM8+bY
+vDNP0PaJM14jA+TDNTamAk9auihhASoqktcPUXirEnBzbtFk8gOfHdm0XDentheC
+oIYZ
+-----END CERTIFICATE REQUEST-----
+";
+const RSA1024: &str = "-----BEGIN CERTIFICATE REQUEST-----
+MIIBSzCBtQIBADAMMQowCAYDVQQDDAFhMIGfMA0GCSqGSIb3DQEBAQUAA4GNADCB
+iQKBgQDMY1aSVvZL1PxPHEd7TLZaK+zNP+QDk/UaP8ygQSnVzy8gvYtUmgOtU6KX
+DxOOpDFoWqQmNzKS224oxeKuOTaRszADAdIH1W7GVLWZeV2MYDtjbrZD6uvn2kpM
+rCkD+X0RQ75hsrn1AVtSEBK/FYTgtWucgodcSekVvqRST/1ZdQIDAQABoAAwDQYJ
+KoZIhvcNAQELBQADgYEAw1LRJu5pg3QBwAoqJhZbYilRMwiVd0wMwpBX+6LOaj99
+W5w5DBCqiGBbWAirkVfy5yOjF0qh6LBNZ2UyM/T8+k09PHHle8G+5VK6QJZzhLkP
+faHZs96TU5GRorLjXg+FWsKkjmrgia8TrJ+x9HCswaK8lRtYPUimuA9aHYGaPIc=
+-----END CERTIFICATE REQUEST-----
+";
 const OBJECTS: [&str; 3] = [
     include_str!("../differential/objects/1-core.yaml"),
     include_str!("../differential/objects/2-workloads.yaml"),
@@ -133,5 +155,80 @@ async fn malformed_requests_get_the_status_code_of_kube_apiserver() -> anyhow::R
     })
     .await?;
     assert_eq!(send(&cluster, "PUT", &format!("{gadgets}/missing"), "", &gadget).await?.0, 404);
+    Ok(())
+}
+
+#[tokio::test]
+async fn admin_access_to_devices_needs_the_namespace_label() -> anyhow::Result<()> {
+    let cluster = start().await?;
+    let root = "/apis/resource.k8s.io/v1/namespaces/default";
+    let spec = |admin: bool| json!({"devices": {"requests": [{"name": "a", "exactly": {"deviceClassName": "gpu", "adminAccess": admin}}]}});
+    let named = |name: &str, spec: Value| json!({"metadata": {"name": name}, "spec": spec});
+    let result = json!({"request": "a", "driver": "gpu.example.com", "pool": "p", "device": "d", "adminAccess": true});
+    let claims = format!("{root}/resourceclaims");
+    assert_eq!(send(&cluster, "POST", &claims, JSON, &named("plain", spec(false))).await?.0, 201);
+    let writes = [
+        ("POST", claims.clone(), JSON, named("admin", spec(true)), 201),
+        ("POST", format!("{root}/resourceclaimtemplates"), JSON, named("admin", json!({"spec": spec(true)})), 201),
+        (
+            "PATCH",
+            format!("{claims}/plain/status"),
+            MERGE,
+            json!({"status": {"allocation": {"devices": {"results": [result]}}}}),
+            200,
+        ),
+    ];
+    let label = async |value: &str| {
+        let patch = json!({"metadata": {"labels": {"resource.kubernetes.io/admin-access": value}}});
+        send(&cluster, "PATCH", "/api/v1/namespaces/default", MERGE, &patch).await
+    };
+    for (method, path, media, body, _) in &writes {
+        let (code, fields) = send(&cluster, method, path, media, body).await?;
+        assert!(
+            code == 422 && fields.iter().all(|field| field.ends_with("[0].adminAccess")),
+            "{path}: {code} {fields:?}"
+        );
+    }
+    label("true").await?;
+    for (method, path, media, body, code) in &writes {
+        assert_eq!(send(&cluster, method, path, media, body).await?.0, *code, "{path}");
+    }
+    // Claims that have the access stay writable without the label.
+    label("false").await?;
+    for name in ["plain", "admin"] {
+        let patch = json!({"metadata": {"labels": {"a": "b"}}});
+        assert_eq!(send(&cluster, "PATCH", &format!("{claims}/{name}"), MERGE, &patch).await?.0, 200);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_signing_request_must_parse_and_be_signed_by_its_key() -> anyhow::Result<()> {
+    use skiff_api::base64::encode;
+    let cluster = start().await?;
+    let path = "/apis/certificates.k8s.io/v1/certificatesigningrequests?dryRun=All";
+    let valid = rcgen::CertificateParams::default().serialize_request(&rcgen::KeyPair::generate()?)?.der().to_vec();
+    let mut forged = valid.clone();
+    *forged.last_mut().context("an empty request")? ^= 1;
+    let pem = |der: &[u8]| {
+        format!("-----BEGIN CERTIFICATE REQUEST-----\n{}\n-----END CERTIFICATE REQUEST-----\n", encode(der))
+    };
+    for (request, code) in
+        [(pem(&valid), 201), (pem(&forged), 422), (pem(b"text"), 422), (P521.into(), 201), (RSA1024.into(), 201)]
+    {
+        let spec =
+            json!({"request": encode(request.as_bytes()), "signerName": "example.com/a", "usages": ["client auth"]});
+        let found = send(&cluster, "POST", path, JSON, &json!({"metadata": {"name": "a"}, "spec": spec})).await?;
+        assert_eq!((found.0, found.1.contains("spec.request")), (code, code == 422), "{request}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_node_that_is_created_ready_gets_the_not_ready_taint() -> anyhow::Result<()> {
+    let cluster = start().await?;
+    let node = json!({"metadata": {"name": "n"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+    let node = cluster.create("", "nodes", "", node).await?;
+    assert_eq!(node["spec"]["taints"], json!([{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]));
     Ok(())
 }
