@@ -13,7 +13,7 @@ pub(crate) mod rbac;
 pub(crate) mod storage;
 pub(crate) mod workloads;
 
-pub(crate) use workloads::TEMPLATE_GENERATION;
+pub use workloads::TEMPLATE_GENERATION;
 
 use crate::kinds::Kind;
 use crate::meta;

@@ -4,7 +4,7 @@ use super::{each, empty, or, pod, storage, text, with};
 use serde_json::{Map, Value, json};
 
 /// Annotation of daemon sets.
-pub(crate) const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
+pub const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
 pub(crate) fn deployment(map: &mut Map<String, Value>) {
     with(map, "spec", |spec| {

@@ -10,8 +10,9 @@ pub type NameRule = fn(&str, bool) -> Vec<String>;
 
 /// All annotations together, in bytes.
 const ANNOTATIONS_MAX: usize = 256 * 1024;
-/// Groups that upstream has servers of their own for, which take any name for a finalizer.
-const OWN_SERVERS: [&str; 2] = ["apiextensions.k8s.io", "apiregistration.k8s.io"];
+/// Groups in which upstream accepts finalizers without a domain.
+const ANY_FINALIZER: [&str; 4] =
+    ["admissionregistration.k8s.io", "apiextensions.k8s.io", "apiregistration.k8s.io", "node.k8s.io"];
 const STANDARD_FINALIZERS: [&str; 3] = ["kubernetes", "foregroundDeletion", "orphan"];
 
 pub(crate) fn subdomain(name: &str, prefix: bool) -> Vec<String> {
@@ -193,7 +194,7 @@ fn finalizer_domains(errs: &mut Errors, obj: &Value) {
     let (all, path) = (meta::finalizers(obj), Path::new("metadata.finalizers"));
     let (group, _) = crate::kinds::split_api_version(meta::api_version(obj));
     // On other kinds than Kubernetes' own there are older names without a domain, and what cleans up after definitions has one, too.
-    let is_held = crate::schema::is_of_kubernetes(group) && !OWN_SERVERS.contains(&group);
+    let is_held = crate::schema::is_of_kubernetes(group) && !ANY_FINALIZER.contains(&group);
     for (i, name) in all.iter().enumerate().filter(|_| is_held) {
         if !name.contains('/') && !STANDARD_FINALIZERS.contains(name) {
             let detail = "name is neither a standard finalizer name nor is it fully qualified";

@@ -280,7 +280,13 @@ fn volume_source(errs: &mut Errors, spec: &Value, path: &Path) {
         Some(("csi", source)) => csi(errs, source, &path.child("csi")),
         Some((kind, source)) => sources::plain_source(errs, kind, source, path, true),
     }
-    errs.extend(given.map(|(kind, _)| sources::one_too_many(kind, path)));
+    for (kind, source) in given {
+        match kind {
+            // Upstream accepts it beside an earlier source.
+            "flexVolume" => sources::plain_source(errs, kind, source, path, true),
+            _ => errs.push(sources::one_too_many(kind, path)),
+        }
+    }
     let path_is_root = meta::str_at(spec, &["hostPath", "path"]) == "/";
     if path_is_root && text(spec, "persistentVolumeReclaimPolicy") == "Recycle" {
         let detail = "may not be 'recycle' for a hostPath mount of '/'";

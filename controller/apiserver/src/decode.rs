@@ -32,6 +32,7 @@ mod text;
 use crate::call::{Body, Call};
 use crate::http::protobuf;
 use serde_json::Value;
+use skiff_api::defaults::TEMPLATE_GENERATION;
 use skiff_api::kinds::Registry;
 use skiff_api::status::Status;
 use skiff_api::validate::FieldError;
@@ -147,6 +148,13 @@ pub fn clean(value: &mut Value, kind: &Kind, problems: &mut Vec<String>) -> Resu
     let Some(schema) = kind.schema() else { return Ok(()) };
     if let Some(error) = schema.type_error(value) {
         return Err(error);
+    }
+    // Upstream decodes this annotation into an integer field.
+    if kind.is("apps", "DaemonSet")
+        && let Some(generation) = meta::annotation(value, TEMPLATE_GENERATION)
+        && generation.parse::<i64>().is_err()
+    {
+        return Err(format!("the annotation {TEMPLATE_GENERATION} must be an integer, not {generation:?}"));
     }
     problems.extend(schema.prune(value).iter().map(ToString::to_string));
     Ok(())

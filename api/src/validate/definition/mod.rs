@@ -340,8 +340,10 @@ pub(crate) fn stored_versions(errs: &mut Errors, object: &Value) {
             errs.push(FieldError::invalid(path.index(i), stored.clone(), "must appear in spec.versions"));
         }
     }
-    let mut storage = versions.iter().filter(|v| flag(v, "storage")).map(|v| text(v, "name"));
-    if let Some(storage) = storage.find(|storage| !stored.iter().any(|s| s == storage)) {
+    // Each stored version matches only one of several versions with the same name.
+    let mut unmatched: HashSet<&str> = stored.iter().filter_map(Value::as_str).collect();
+    let missing = versions.iter().find(|v| !unmatched.remove(text(v, "name")) && flag(v, "storage"));
+    if let Some(storage) = missing.map(|v| text(v, "name")) {
         errs.push(FieldError::invalid(path, stored, format!("must have the storage version {storage}")));
     }
 }

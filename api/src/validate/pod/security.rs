@@ -214,9 +214,10 @@ pub(crate) fn host_users(errs: &mut Errors, spec: &Value, path: &Path) {
     if some(spec, "hostUsers").and_then(Value::as_bool) != Some(false) {
         return;
     }
-    for key in ["hostNetwork", "hostPID", "hostIPC"] {
+    // Upstream's paths use the names of two Go fields.
+    for (key, shown) in [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")] {
         if flag(spec, key) {
-            errs.push(FieldError::forbidden(path.child(key), "when `hostUsers` is false"));
+            errs.push(FieldError::forbidden(path.child(shown), "when `hostUsers` is false"));
         }
     }
     for (_, at) in all_containers(spec, path).filter(|(container, _)| !list(container, "volumeDevices").is_empty()) {

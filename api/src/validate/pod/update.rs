@@ -94,9 +94,11 @@ fn deadline(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
 
 fn gates(errs: &mut Errors, new: &Value, old: &Value, path: &Path) {
     let had = texts(list(old, "schedulingGates"), "name");
-    for (i, gate) in list(new, "schedulingGates").iter().enumerate() {
+    let mut seen = HashSet::new();
+    // A name that is repeated is reported at its last index.
+    for (i, gate) in list(new, "schedulingGates").iter().enumerate().rev() {
         let name = text(gate, "name");
-        if !had.contains(&name) {
+        if !had.contains(&name) && seen.insert(name) {
             let detail = format!("only deletion is allowed, but found new scheduling gate '{name}'");
             errs.push(FieldError::forbidden(path.child("schedulingGates").index(i).child("name"), detail));
         }

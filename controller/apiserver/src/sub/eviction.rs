@@ -37,6 +37,10 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
             FieldError::invalid(format!("deleteOptions.{unsafe_option}"), true, "can not be set for pod eviction");
         return Err(Status::invalid("policy", "Eviction", &name, &[error]));
     }
+    let in_body = meta::list_at(&body, &["dryRun"]);
+    if call.dry_run() && !in_body.is_empty() && !call.query.all("dryRun").eq(in_body.iter().filter_map(Value::as_str)) {
+        return Err(Status::generic("the query and deleteOptions have different dryRun values; set only one of them"));
+    }
     let wanted = DeleteOptions::of_body(call, &body)?;
     let pod = state.must_read(&call.kind, call.namespace(), &name, Fresh::Linearizable).await?.decode();
     admission::node::eviction(&call.user, &pod)?;

@@ -132,6 +132,9 @@ async fn malformed_requests_get_the_status_code_of_kube_apiserver() -> anyhow::R
     let gadget = json!({"apiVersion": "stored.example.org/v2", "kind": "Gadget", "metadata": {"name": "missing"}});
     let finalized = json!({"metadata": {"name": "stored"}, "spec": {"finalizers": ["unqualified"]}});
     let eviction = json!({"metadata": {"name": "minimal"}, "deleteOptions": {"propagationPolicy": "Never"}});
+    let other_dry_run = json!({"metadata": {"name": "minimal"}, "deleteOptions": {"dryRun": ["Some"]}});
+    let token = "/api/v1/namespaces/test/serviceaccounts/stored/token";
+    let generation = json!({"deprecated.daemonset.template.generation": "one"});
     let scale = "/apis/apps/v1/namespaces/test/deployments/stored/scale";
     for (method, path, body, code) in [
         ("PATCH", map, json!({"apiVersion": "v2"}), 422),
@@ -143,6 +146,11 @@ async fn malformed_requests_get_the_status_code_of_kube_apiserver() -> anyhow::R
         ("PATCH", scale, json!({"metadata": {"labels": {"bad key": ""}}}), 422),
         ("PUT", "/api/v1/namespaces/stored/finalize", finalized, 422),
         ("POST", "/api/v1/namespaces/test/pods/minimal/eviction", eviction, 422),
+        ("POST", "/api/v1/namespaces/test/pods/minimal/eviction?dryRun=All", other_dry_run, 500),
+        ("POST", token, json!({"metadata": {"name": "other"}}), 422),
+        ("POST", token, json!({"metadata": {"namespace": "other"}}), 400),
+        ("POST", token, json!({"metadata": {"uid": "other"}}), 409),
+        ("POST", "/apis/apps/v1/namespaces/test/daemonsets", json!({"metadata": {"annotations": generation}}), 400),
     ] {
         let media = if method == "PATCH" { MERGE } else { JSON };
         assert_eq!(send(&cluster, method, path, media, &body).await?.0, code, "{method} {path} {body}");
@@ -230,5 +238,28 @@ async fn a_node_that_is_created_ready_gets_the_not_ready_taint() -> anyhow::Resu
     let node = json!({"metadata": {"name": "n"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     let node = cluster.create("", "nodes", "", node).await?;
     assert_eq!(node["spec"]["taints"], json!([{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_pod_cannot_choose_its_overhead_or_give_a_mirror_credentials() -> anyhow::Result<()> {
+    let cluster = start().await?;
+    cluster.create("", "serviceaccounts", "default", json!({"metadata": {"name": "default"}})).await?;
+    let mirror = json!({"kubernetes.io/config.mirror": "a"});
+    for (annotations, mut spec, code) in [
+        (json!({}), json!({"overhead": {"cpu": "1"}}), 403),
+        (json!({}), json!({"overhead": {"cpu": "-1"}}), 422),
+        (mirror.clone(), json!({"nodeName": "n"}), 201),
+        (mirror.clone(), json!({"nodeName": "n", "serviceAccountName": "default"}), 403),
+        (mirror, json!({"nodeName": "n", "imagePullSecrets": [{"name": "a"}]}), 403),
+    ] {
+        spec["containers"] = json!([{"name": "a", "image": "a"}]);
+        let pod = json!({"metadata": {"name": "a", "annotations": annotations}, "spec": spec});
+        assert_eq!(
+            send(&cluster, "POST", "/api/v1/namespaces/default/pods?dryRun=All", JSON, &pod).await?.0,
+            code,
+            "{pod}"
+        );
+    }
     Ok(())
 }
