@@ -27,6 +27,7 @@ pub(crate) fn name(errs: &mut Errors, object: &Value) {
         let detail = "must be spec.names.plural+\".\"+spec.group";
         errs.push(FieldError::invalid("metadata.name", meta::name(object), detail));
     }
+    super::metadata::fixed_prefix(errs, object, &expect);
     let path = Path::new("metadata").child("annotations").key(approval::ANNOTATION);
     match Approval::of(object) {
         Some(missing @ Approval::Missing) => errs.push(FieldError::required(path, missing.told(object))),
@@ -339,8 +340,10 @@ pub(crate) fn stored_versions(errs: &mut Errors, object: &Value) {
             errs.push(FieldError::invalid(path.index(i), stored.clone(), "must appear in spec.versions"));
         }
     }
-    let storage = versions.iter().find(|v| flag(v, "storage")).map(|v| text(v, "name"));
-    if let Some(storage) = storage.filter(|storage| !stored.iter().any(|s| s == storage)) {
+    // Each stored version matches only one of several versions with the same name.
+    let mut unmatched: HashSet<&str> = stored.iter().filter_map(Value::as_str).collect();
+    let missing = versions.iter().find(|v| !unmatched.remove(text(v, "name")) && flag(v, "storage"));
+    if let Some(storage) = missing.map(|v| text(v, "name")) {
         errs.push(FieldError::invalid(path, stored, format!("must have the storage version {storage}")));
     }
 }

@@ -214,9 +214,10 @@ pub(crate) fn host_users(errs: &mut Errors, spec: &Value, path: &Path) {
     if some(spec, "hostUsers").and_then(Value::as_bool) != Some(false) {
         return;
     }
-    for key in ["hostNetwork", "hostPID", "hostIPC"] {
+    // Upstream's paths use the names of two Go fields.
+    for (key, shown) in [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")] {
         if flag(spec, key) {
-            errs.push(FieldError::forbidden(path.child(key), "when `hostUsers` is false"));
+            errs.push(FieldError::forbidden(path.child(shown), "when `hostUsers` is false"));
         }
     }
     for (_, at) in all_containers(spec, path).filter(|(container, _)| !list(container, "volumeDevices").is_empty()) {
@@ -282,7 +283,7 @@ pub(crate) fn os(errs: &mut Errors, spec: &Value, name: &str, path: &Path) {
         }
     }
     if some(spec, "shareProcessNamespace").is_some() {
-        errs.push(FieldError::forbidden(pod_path.child("shareProcessNamespace"), detail));
+        errs.push(FieldError::forbidden(path.child("shareProcessNamespace"), detail));
     }
     for (at, context) in contexts {
         for key in LINUX_ONLY_CONTAINER {
