@@ -130,7 +130,10 @@ pub(crate) fn policy_status(errs: &mut Errors, object: &Value) {
     for (warning, at) in indexed(field(status, "typeChecking"), "expressionWarnings", &path.child("typeChecking")) {
         required(errs, warning, "warning", &at);
         required_formatted(errs, warning, "fieldRef", &at, |path| {
-            let is_path = path.chars().all(|c| c.is_alphanumeric() || "._-[] /:*%".contains(c));
+            // These may be part of a name, but cannot start the path or follow a recursive descent.
+            const INNER: [char; 4] = ['/', ':', '*', '%'];
+            let is_path = path.chars().all(|c| c.is_alphanumeric() || "._-[] ".contains(c) || INNER.contains(&c))
+                && !path.split("..").any(|part| part.starts_with(INNER));
             if is_path { Vec::new() } else { vec!["must be a JSONPath, such as spec.validations[0].expression".into()] }
         });
     }
