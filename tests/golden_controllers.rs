@@ -85,7 +85,7 @@ async fn start() -> anyhow::Result<SocketAddr> {
         // Too narrow to give nodes a part of: the recorded controllers gave none.
         pod_ranges: vec![skiff_reconcile::PodRange::of([10, 42, 0, 0], 25)],
     };
-    tokio::spawn(skiff::server::run_without_agents(server.clone(), settings));
+    tokio::spawn(skiff_server::run_without_agents(server.clone(), settings));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
     tokio::spawn(async move { server.serve(listener, None, Default::default()).await });

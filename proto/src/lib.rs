@@ -1,17 +1,19 @@
 //! The gRPC services between Skiff's parts, generated from the .proto files beside this crate's Cargo.toml.
 //! Knows none of the other crates.
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
 mod codec;
 
 /// Between the members of the store: `store.proto`.
 pub mod store {
-    #![allow(clippy::all, reason = "generated")]
+    #![allow(clippy::all, clippy::allow_attributes_without_reason, clippy::too_many_lines, reason = "generated")]
     tonic::include_proto!("skiff.store.v1");
 }
 
 /// Between the control plane and the agents: `fleet.proto`.
 pub mod fleet {
-    #![allow(clippy::all, reason = "generated")]
+    #![allow(clippy::all, clippy::allow_attributes_without_reason, clippy::too_many_lines, reason = "generated")]
     tonic::include_proto!("skiff.fleet.v1");
 }
 
@@ -21,7 +23,7 @@ pub mod news;
 /// The etcd v3 API, in the packages that its clients know: `etcd/*.proto`. Generated code refers from one package to another
 /// by relative path, so they stay side by side.
 pub mod etcd {
-    #![allow(clippy::all, reason = "generated")]
+    #![allow(clippy::all, clippy::allow_attributes_without_reason, clippy::too_many_lines, reason = "generated")]
     pub mod mvccpb {
         tonic::include_proto!("mvccpb");
     }
@@ -38,6 +40,6 @@ pub mod etcd {
 
 /// gRPC's health protocol: `etcd/health.proto`.
 pub mod health {
-    #![allow(clippy::all, reason = "generated")]
+    #![allow(clippy::all, clippy::allow_attributes_without_reason, clippy::too_many_lines, reason = "generated")]
     tonic::include_proto!("grpc.health.v1");
 }

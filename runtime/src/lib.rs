@@ -18,6 +18,8 @@
 //! Deliberately absent: Kubernetes types, networks (a pod's network namespace has a path; who wires it is not known
 //! here), and any program that is run to do what a system call can do.
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
 pub mod cgroup;
 mod client;
 pub mod data_format;
@@ -38,7 +40,7 @@ pub use client::{Attached, ExecIo, ExecSession, Hold, Pod, Recovered, Runtime, R
 pub use error::{Error, Result};
 pub use helper::{helper_main, maybe_run_helper};
 pub use image::{ImageBuilder, ImageConfig, ImageRecord, ImageStore};
-pub use profile::SeccompProfile;
+pub use profile::{InvalidProfile, SeccompProfile};
 pub use spec::{
     ContainerSpec, ContainerState, Details, Device, ExecSpec, LeaseState, LogSpec, Mount, Phase, PodSpec, PodState,
     Resources, Rlimit, Security, Stats, Tmpfs,

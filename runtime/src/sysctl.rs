@@ -42,7 +42,7 @@ pub fn namespace(name: &str) -> Option<Namespace> {
 }
 
 /// The file of a parameter, if it is one of the pod's own namespaces.
-pub fn file(name: &str, host_network: bool, host_ipc: bool) -> Result<PathBuf, String> {
+pub(crate) fn file(name: &str, host_network: bool, host_ipc: bool) -> Result<PathBuf, String> {
     let name = dotted(name);
     let shared = match namespace(&name) {
         None => return Err(format!("the kernel parameter {name} is of the whole machine, not of a pod's namespaces")),

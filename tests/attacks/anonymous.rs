@@ -4,8 +4,8 @@ use crate::holder::{refused, with_token};
 use crate::local::{Local, block_on};
 use anyhow::ensure;
 use serde_json::json;
-use skiff::agent::wire;
-use skiff::client::Api;
+use skiff_client::Api;
+use skiff_client::grpc;
 use skiff_proto::fleet as pb;
 use std::time::Duration;
 use tonic::Code;
@@ -17,7 +17,7 @@ fn address(local: &Local) -> anyhow::Result<String> {
 
 fn channel(local: &Local) -> anyhow::Result<tonic::transport::Channel> {
     let ca = Api::from_kubeconfig(&local.dir.join("kubeconfig"))?.ca;
-    wire::channel(&address(local)?, &ca, None)
+    grpc::channel(&address(local)?, &ca, None)
 }
 
 pub fn sees_health_only(local: &Local) -> anyhow::Result<()> {
@@ -46,7 +46,7 @@ pub fn sees_health_only(local: &Local) -> anyhow::Result<()> {
 
 pub fn may_only_join(local: &Local) -> anyhow::Result<()> {
     block_on(async {
-        let mut client = wire::client(channel(local)?);
+        let mut client = grpc::client(channel(local)?);
         let join = |name: String| pb::JoinRequest { token: "nonsense".into(), name, ..Default::default() };
         let said = client.join(join("x".into())).await.err().map(|s| s.code());
         ensure!(said == Some(Code::FailedPrecondition), "a wrong token is heard and refused: {said:?}");
@@ -92,7 +92,7 @@ pub fn joins_without_end(local: &Local) -> anyhow::Result<()> {
         let count = |code: Code| codes.iter().filter(|said| **said == Some(code)).count();
         ensure!((count(Code::DeadlineExceeded), count(Code::ResourceExhausted)) == (16, 24), "{codes:?}");
         ensure!(begun.elapsed() >= Duration::from_secs(9), "those who have a place have time: {:?}", begun.elapsed());
-        let mut client = wire::client(self::channel(local)?);
+        let mut client = grpc::client(self::channel(local)?);
         let asked = pb::JoinRequest { token: "nonsense".into(), name: "x".into(), ..Default::default() };
         let said = client.join(asked).await.err().map(|s| s.code());
         ensure!(said == Some(Code::FailedPrecondition), "the next one is heard: {said:?}");

@@ -3,7 +3,7 @@
 
 use crate::local::{Local, block_on};
 use anyhow::ensure;
-use skiff::client::Api;
+use skiff_client::Api;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

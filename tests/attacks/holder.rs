@@ -4,7 +4,7 @@ use crate::local::{Local, text_of};
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use serde_json::{Value, json};
-use skiff::client::{Api, ApiError};
+use skiff_client::{Api, ApiError};
 use skiff_identity::Pair;
 
 /// The API by a bearer token alone.

@@ -5,10 +5,10 @@ use crate::local::{Local, block_on, text_of, until};
 use crate::pods;
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
-use skiff::agent::wire;
-use skiff::client::Api;
-use skiff::commands::cluster::is_ready;
 use skiff_api::local_volumes::FINALIZER;
+use skiff_cli::commands::cluster::is_ready;
+use skiff_client::Api;
+use skiff_client::grpc;
 use skiff_proto::fleet as pb;
 use skiff_proto::fleet::from_agent::Message as Up;
 use skiff_proto::fleet::to_agent::Message as Down;
@@ -143,8 +143,8 @@ pub fn session(local: &Local) -> anyhow::Result<()> {
         pods::start(admin, &pods::web("target", "a2")).await?;
         let target = admin.get(&format!("{}/target", pods::PODS)).await?;
         let uid = text_of(&target, "/metadata/uid").to_owned();
-        let channel = wire::channel(&format!("127.0.0.1:{}", cluster.host.port()), &admin.ca, Some(&own))?;
-        let mut client = wire::client(channel);
+        let channel = grpc::channel(&format!("127.0.0.1:{}", cluster.host.port()), &admin.ca, Some(&own))?;
+        let mut client = grpc::client(channel);
         let say = |message: Up| pb::FromAgent { message: Some(message) };
 
         // Calls that only an administrator makes, and an answer to a call that nobody made to it.
@@ -158,7 +158,7 @@ pub fn session(local: &Local) -> anyhow::Result<()> {
         )?;
         let pull = pb::PullRequest { reference: "example.com/x:1".into(), ..Default::default() };
         denied("pull_image", client.pull_image(pull).await.err().map(|s| s.code()))?;
-        let remove = pb::ImageRequest { reference: skiff::workload::image::NAME.into(), ..Default::default() };
+        let remove = pb::ImageRequest { reference: skiff_cli::workload::image::NAME.into(), ..Default::default() };
         denied("remove_image", client.remove_image(remove).await.err().map(|s| s.code()))?;
         for id in ["a2/0/0", "a1/0/0", ""] {
             let answer = client.attach(tokio_stream::iter([pb::Frame { id: id.into(), ..Default::default() }])).await;
@@ -273,8 +273,8 @@ pub fn removed(local: &Local) -> anyhow::Result<()> {
         let ended = tokio::time::timeout(crate::local::PATIENCE, ended).await;
         ensure!(ended.is_ok(), "a watch that was open goes on");
         refused("a request", thief.get("/api/v1/nodes/a1").await, 401)?;
-        let channel = wire::channel(&format!("127.0.0.1:{}", cluster.host.port()), &admin.ca, Some(&own))?;
-        let calls = wire::client(channel).calls(pb::Hello::default()).await;
+        let channel = grpc::channel(&format!("127.0.0.1:{}", cluster.host.port()), &admin.ca, Some(&own))?;
+        let calls = grpc::client(channel).calls(pb::Hello::default()).await;
         ensure!(calls.as_ref().is_err_and(|s| s.code() == tonic::Code::Unauthenticated), "a call: {:?}", calls.err());
         until("its agent says what to do", || async { Ok(std::fs::read_to_string(&log)?.contains(complaint)) }).await?;
         refused("it stays removed", admin.get("/api/v1/nodes/a1").await, 404)?;

@@ -5,7 +5,7 @@ use crate::local::{Local, block_on, until};
 use crate::pods;
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
-use skiff::commands::cluster::is_ready;
+use skiff_cli::commands::cluster::is_ready;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
@@ -53,7 +53,7 @@ pub fn huge_numbers(local: &Local) -> anyhow::Result<()> {
                 format!("{}?timeoutSeconds={number}", pods::PODS),
             ] {
                 if let Err(error) = api.get(&query).await {
-                    let code = error.downcast_ref::<skiff::client::ApiError>().map_or(0, |said| said.code);
+                    let code = error.downcast_ref::<skiff_client::ApiError>().map_or(0, |said| said.code);
                     ensure!((400..500).contains(&code) || code == 504, "{query}: {error:#}");
                 }
             }

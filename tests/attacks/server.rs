@@ -5,8 +5,8 @@ use crate::local::{Local, block_on, until};
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use serde_json::{Value, json};
-use skiff::agent::wire;
-use skiff::client::Api;
+use skiff_client::Api;
+use skiff_client::grpc;
 use skiff_identity::{Ca, Own, Pair, SERVER_NAME, Subject};
 use skiff_proto::fleet;
 use skiff_proto::store as peers;
@@ -47,8 +47,8 @@ pub fn removed() -> anyhow::Result<()> {
     let cluster = local.cluster()?;
     let (own, ca) = shown(&local.dir, "s3")?;
     let asks = async || {
-        let channel = wire::channel(&format!("127.0.0.1:{}", cluster.host.port()), &ca, Some(&Own::new(own.clone())?))?;
-        anyhow::Ok(wire::client(channel).images(fleet::ImageRequest::default()).await)
+        let channel = grpc::channel(&format!("127.0.0.1:{}", cluster.host.port()), &ca, Some(&Own::new(own.clone())?))?;
+        anyhow::Ok(grpc::client(channel).images(fleet::ImageRequest::default()).await)
     };
     let others = ["s1", "s2"];
     block_on(async { asks().await?.map(drop).map_err(anyhow::Error::from) }).context("while it is a server")?;

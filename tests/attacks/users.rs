@@ -56,7 +56,7 @@ pub fn creating(local: &Local) -> anyhow::Result<()> {
         let map =
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "fresh", "namespace": "default"}});
         let apply = format!("{path}?fieldManager=editor");
-        let applied = |api: skiff::client::Api| {
+        let applied = |api: skiff_client::Api| {
             let (apply, map) = (apply.clone(), map.clone());
             async move { api.patch(&apply, "application/apply-patch+yaml", &map).await }
         };

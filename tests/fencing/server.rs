@@ -4,9 +4,9 @@ use crate::controller::{Plan, Plans};
 use crate::rng::Rng;
 use crate::timeline::{Clock, Event, NODES, Stored, Timeline};
 use jiff::Timestamp;
-use skiff::server::Judge;
 use skiff_fleet::{Beats, Renewals};
 use skiff_reconcile::Liveness;
+use skiff_server::Judge;
 use std::time::{Duration, Instant};
 
 pub struct Server {

@@ -4,7 +4,7 @@ use crate::controller::{Plan, Plans};
 use crate::node::Node;
 use crate::server::Server;
 use crate::timeline::{AtNode, AtServer, Beat, Event, NODES, SERVERS, Stored, Timeline};
-use skiff::server::JUDGE_EVERY;
+use skiff_server::JUDGE_EVERY;
 
 const BEAT_MS: u64 = 250;
 /// Faults begin until then, and each lasts up to so long; by the end the pod must run again.

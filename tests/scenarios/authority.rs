@@ -5,9 +5,9 @@ use crate::pods;
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use skiff::agent::wire;
-use skiff::client::Api;
-use skiff::commands::cluster::{Cluster, is_ready, items};
+use skiff_cli::commands::cluster::{Cluster, is_ready, items};
+use skiff_client::Api;
+use skiff_client::grpc;
 use skiff_identity::{Ca, Own, Pair, SERVER_NAME, Subject};
 use skiff_local::NodeSpec;
 use skiff_proto::{fleet, store as peers};
@@ -128,8 +128,8 @@ fn ask_inside(local: &Local, ca: &str, own: &Pair) -> anyhow::Result<(bool, bool
     let (ca, own) = (ca.to_owned(), own.clone());
     cluster.host.run_in("s1", move || {
         block_on(async {
-            let channel = wire::channel(&api, &ca, Some(&Own::new(own)?))?;
-            let by_grpc = wire::client(channel).images(fleet::ImageRequest::default()).await.is_ok();
+            let channel = grpc::channel(&api, &ca, Some(&Own::new(own)?))?;
+            let by_grpc = grpc::client(channel).images(fleet::ImageRequest::default()).await.is_ok();
             let channel = Endpoint::from_shared(peer)?.tls_config(tls)?.connect_lazy();
             let by_peer =
                 peers::peer_client::PeerClient::new(channel).leases(peers::LeasesRequest::default()).await.is_ok();

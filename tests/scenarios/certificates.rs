@@ -5,7 +5,7 @@ use crate::pods;
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
 use serde_json::json;
-use skiff::commands::cluster::{Cluster, is_ready};
+use skiff_cli::commands::cluster::{Cluster, is_ready};
 use skiff_local::Direction;
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -43,7 +43,7 @@ pub fn renewal() -> anyhow::Result<()> {
         ensure!(now == term, "an election was held in the calm: term {term} became {now}");
         until("both nodes are Ready", || async {
             let nodes = cluster.api.get("/api/v1/nodes").await?;
-            Ok(skiff::commands::cluster::items(&nodes).filter(|n| is_ready(n)).count() == 2)
+            Ok(skiff_cli::commands::cluster::items(&nodes).filter(|n| is_ready(n)).count() == 2)
         })
         .await?;
         local.run(&["exec", "steady", "--", "/skiff", "--version"])?;
@@ -81,7 +81,7 @@ pub fn renewal() -> anyhow::Result<()> {
 
 /// The term of the server that leads, as it has written it.
 async fn term(cluster: &Cluster) -> anyhow::Result<u64> {
-    let lease = cluster.api.get(skiff::server::LEADER_LEASE).await?;
+    let lease = cluster.api.get(skiff_types::keys::LEADER_LEASE).await?;
     lease["spec"]["leaseTransitions"].as_u64().context("the leader's lease names its term")
 }
 

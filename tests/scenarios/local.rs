@@ -3,7 +3,7 @@
 use crate::idle;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
-use skiff::commands::cluster::{Cluster, is_ready, items};
+use skiff_cli::commands::cluster::{Cluster, is_ready, items};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::{Mutex, PoisonError};
@@ -104,7 +104,7 @@ impl Local {
         }
         for n in 1..=servers {
             let name = format!("s{n}");
-            wait_until(&format!("{name} serves"), || cluster.has(&name, skiff::server::LEADER_LEASE))?;
+            wait_until(&format!("{name} serves"), || cluster.has(&name, skiff_types::keys::LEADER_LEASE))?;
         }
         block_on(async {
             let ready = || async {

@@ -5,8 +5,8 @@ use crate::pods::{self, PODS};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use skiff::client::Api;
-use skiff::commands::cluster::{is_ready, items};
+use skiff_cli::commands::cluster::{is_ready, items};
+use skiff_client::Api;
 use skiff_local::Direction;
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use crate::local::{Local, wait_until};
 use anyhow::{Context as _, ensure};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
-use skiff::agent::wire::read_pair;
+use skiff_client::grpc::read_pair;
 use skiff_identity::{Ca, Own, Pair, Subject};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

@@ -2,8 +2,8 @@
 
 use crate::local::{text_of, until};
 use serde_json::{Value, json};
-use skiff::client::Api;
-use skiff::commands::cluster::is_ready;
+use skiff_cli::commands::cluster::is_ready;
+use skiff_client::Api;
 
 pub const PODS: &str = "/api/v1/namespaces/default/pods";
 
@@ -21,7 +21,7 @@ pub fn web(name: &str, node: &str) -> Value {
 
 fn web_container(name: &str) -> Value {
     json!({
-        "name": "web", "image": skiff::workload::image::NAME, "args": ["web"],
+        "name": "web", "image": skiff_cli::workload::image::NAME, "args": ["web"],
         "env": [{"name": "TEST_POD", "value": name}],
         "readinessProbe": {"httpGet": {"path": "/", "port": 8080}, "periodSeconds": 1},
     })
@@ -60,7 +60,7 @@ pub async fn start(api: &Api, pod: &Value) -> anyhow::Result<()> {
 /// The pods labelled `app=NAME`.
 pub async fn labelled(api: &Api, name: &str) -> anyhow::Result<Vec<Value>> {
     let list = api.get(&format!("{PODS}?labelSelector=app%3D{name}")).await?;
-    Ok(skiff::commands::cluster::items(&list).cloned().collect())
+    Ok(skiff_cli::commands::cluster::items(&list).cloned().collect())
 }
 
 /// Deletes objects, and waits until the pods labelled `app=NAME` are gone.

@@ -7,7 +7,7 @@ use crate::busybox;
 use crate::local::{Local, block_on};
 use anyhow::{Context as _, ensure};
 use serde_json::{Map, Value, json};
-use skiff::client::Api;
+use skiff_client::Api;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

@@ -4,7 +4,7 @@ use crate::local::{Local, SKIFF, text, wait_until};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use skiff::commands::cluster::Cluster;
+use skiff_cli::commands::cluster::Cluster;
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};

@@ -33,7 +33,7 @@ fn store_of(local: &Local, server: &str) -> std::path::PathBuf {
 }
 
 /// A Secret and a ConfigMap with the same text in them: the one must not be found in a store, and the other shows that it would be.
-async fn plant(api: &skiff::client::Api, name: &str, text: &str) -> anyhow::Result<()> {
+async fn plant(api: &skiff_client::Api, name: &str, text: &str) -> anyhow::Result<()> {
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": {"key": format!("secret-{text}")}});
     api.post(SECRETS, &secret).await?;
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"key": format!("config-{text}")}});
@@ -69,8 +69,8 @@ pub fn rotation(local: &Local) -> anyhow::Result<()> {
         ["s1", "s2", "s3"].into_iter().find(|s| *s != leader).context("a follower")
     })?;
     cluster.host.kill(away, Signal::SIGKILL)?;
-    local.run(&["sealing", "rotate", "--no-wait"])?;
-    let complaint = local.refused(&["sealing", "rotate", "--no-wait"])?;
+    local.run(&["secrets-encrypt", "rotate", "--no-wait"])?;
+    let complaint = local.refused(&["secrets-encrypt", "rotate", "--no-wait"])?;
     ensure!(complaint.contains("under way"), "{complaint}");
     let waiting = report(local)?;
     let new = waiting["key"].as_str().context("a key")?.to_owned();
@@ -109,9 +109,9 @@ pub fn rotation(local: &Local) -> anyhow::Result<()> {
     wait_until("it reads the Secret", || cluster.has(away, &format!("{SECRETS}/sealed?resourceVersion=0")))?;
 
     wait_until("all seal with it again", || Ok(report(local)?["complete"] == true))?;
-    let refused = local.refused(&["sealing", "forget", &new])?;
+    let refused = local.refused(&["secrets-encrypt", "forget", &new])?;
     ensure!(refused.contains("in use"), "{refused}");
-    local.run(&["sealing", "forget", &old])?;
+    local.run(&["secrets-encrypt", "forget", &old])?;
     for server in ["s1", "s2", "s3"] {
         let kept = std::fs::read_to_string(local.dir.join(server).join("server/sealing.keys"))?;
         ensure!(kept.contains(&new) && !kept.contains(&old), "{server} keeps {old}");
@@ -188,12 +188,12 @@ pub fn sealed_later() -> anyhow::Result<()> {
 
     // A key that is lost for good: what is sealed with it is given up, and everything else goes on.
     let key = report(&local)?["key"].as_str().context("a key")?.to_owned();
-    let refused = local.refused(&["sealing", "drop", &key])?;
+    let refused = local.refused(&["secrets-encrypt", "drop", &key])?;
     ensure!(refused.contains("nothing is sealed"), "{refused}");
     stop()?;
     std::fs::remove_file(&file)?;
     up(Some("secrets,configmaps"))?;
-    local.run(&["sealing", "drop", &key])?;
+    local.run(&["secrets-encrypt", "drop", &key])?;
     wait_until("another key has taken its place", || {
         let report = report(&local)?;
         Ok(report["complete"] == true && report["key"] != key.as_str())

@@ -3,8 +3,8 @@
 use crate::local::{Local, block_on, until, wait_until};
 use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
-use skiff::commands::cluster::{Cluster, items};
-use skiff::commands::demo::writer::Writer;
+use skiff_cli::commands::cluster::{Cluster, items};
+use skiff_cli::commands::demo::writer::Writer;
 use skiff_local::Direction;
 use std::time::{Duration, Instant};
 

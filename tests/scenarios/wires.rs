@@ -27,7 +27,7 @@ pub fn is_here() -> bool {
 struct Site<'l> {
     local: &'l Local,
     host: Host,
-    api: skiff::client::Api,
+    api: skiff_client::Api,
     runtime: Runtime,
     token: String,
 }
@@ -162,7 +162,7 @@ fn one_plugin(site: &Site<'_>) -> anyhow::Result<()> {
     site.answers("one", &format!("{}:8099", site.host.address("a3")?), &site.host.address("a1")?.to_string())?;
     wait_until("no way is ours", || Ok(!site.sh("a3", "ip route")?.contains("10.42.")))?;
     site.until("nodes/a1", |node| {
-        skiff::commands::cluster::is_ready(node) && !node["status"].to_string().contains("NetworkUnavailable")
+        skiff_cli::commands::cluster::is_ready(node) && !node["status"].to_string().contains("NetworkUnavailable")
     })
     .map(drop)
 }

@@ -9,12 +9,12 @@ use crate::nodes::Node;
 use crate::servers::SERVERS;
 use crate::world::{Event, World};
 use jiff::Timestamp;
-use skiff::server::{Placer, Placing};
 use skiff_api::fencing::{LAPSED_MS, is_marked};
 use skiff_fleet::Renewals;
 use skiff_manager::{Leading, Outcome, Work, Worker};
 use skiff_reconcile::{CONTROLLERS, Liveness, NodeLiveness};
 use skiff_scheduler::Decision;
+use skiff_server::{Placer, Placing};
 use skiff_view::{Change, Changes, Key, Resource};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ pub enum Pending {
     Write(usize, Box<Work>),
     Wrote(usize, Key, Outcome),
     Bind(Box<Placing>),
-    Bound(skiff::server::Outcome),
+    Bound(skiff_server::Outcome),
 }
 
 /// All news that is there; what was missed means everything.
@@ -356,14 +356,14 @@ impl Leader {
 }
 
 /// What the scheduler hears where nothing was written.
-fn refusal(decision: Decision) -> skiff::server::Outcome {
+fn refusal(decision: Decision) -> skiff_server::Outcome {
     let why = "the store is busy".to_owned();
     match decision {
         Decision::Bind { pod, uid, .. } | Decision::Preempt { pod, uid, .. } => {
-            skiff::server::Outcome::Refused { pod, uid, why }
+            skiff_server::Outcome::Refused { pod, uid, why }
         }
         Decision::Unschedulable { pod, uid, .. } | Decision::Failed { pod, uid, .. } => {
-            skiff::server::Outcome::NotTold { pod, uid, why }
+            skiff_server::Outcome::NotTold { pod, uid, why }
         }
     }
 }

@@ -17,9 +17,7 @@ use jiff::Timestamp;
 use skiff_api::object::{News, Resource};
 use skiff_apiserver::feed::Feed;
 use skiff_apiserver::node::NoNodes;
-use skiff_apiserver::{
-    ApiServer, Cidr, Client, Clock, Config, Entropy, Outside, Select, TokenSigner, UsageSource, UserInfo,
-};
+use skiff_apiserver::{ApiServer, Client, Clock, Config, Entropy, Outside, Select, TokenSigner, UsageSource, UserInfo};
 use skiff_reconcile::Settings;
 use skiff_view::{Change, Key, View};
 use std::collections::{BTreeMap, VecDeque};
@@ -130,7 +128,7 @@ impl World {
         config.outside = Outside::new(clock.clone(), Arc::new(entropy));
         config.endpoints = vec![([192, 0, 2, 1], 6443).into()];
         // So few addresses that the same one is drawn again and again.
-        config.service_cidr = Cidr { base: [10, 43, 0, 0].into(), bits: 28 };
+        config.service_cidr = "10.43.0.0/28".parse().expect("a valid range");
         let loads = Loads::default();
         let usage = loads.usage.clone();
         config.usage = Some(UsageSource(Arc::new(move || usage.lock().unwrap_or_else(|e| e.into_inner()).clone())));

@@ -2,6 +2,7 @@
 //!
 //! They are read when a container starts, for drivers write them a moment before. A device with edits that are not made here is refused, not given by half.
 
+use crate::error::DeviceError;
 use crate::pb::Allocation;
 use serde::Deserialize;
 use serde_json::Value;
@@ -75,7 +76,7 @@ pub fn named(allocation: &Allocation) -> impl Iterator<Item = String> {
 }
 
 /// The edits for these devices, in order. A later directory counts before an earlier one; a broken file spoils only its own devices.
-pub fn resolve(dirs: &[PathBuf], names: &[String]) -> Result<Vec<Edits>, String> {
+pub fn resolve(dirs: &[PathBuf], names: &[String]) -> Result<Vec<Edits>, DeviceError> {
     let (mut specs, mut broken) = (Vec::new(), String::new());
     for (rank, dir) in dirs.iter().enumerate() {
         let files = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
@@ -86,7 +87,7 @@ pub fn resolve(dirs: &[PathBuf], names: &[String]) -> Result<Vec<Edits>, String>
             }
         }
     }
-    choose(&specs, names).map_err(|why| format!("{why} (looked in {dirs:?}{broken})"))
+    Ok(choose(&specs, names).map_err(|why| format!("{why} (looked in {dirs:?}{broken})"))?)
 }
 
 fn read(file: &Path) -> Result<Spec, String> {
@@ -126,7 +127,7 @@ fn choose(specs: &[(usize, Spec)], names: &[String]) -> Result<Vec<Edits>, Strin
 
 impl DeviceNode {
     /// Its file on the node, if that is what is asked for.
-    pub fn source(&self) -> Result<PathBuf, String> {
+    pub fn source(&self) -> Result<PathBuf, DeviceError> {
         let path = self.host_path.as_ref().unwrap_or(&self.path);
         let found = std::fs::metadata(path).map_err(|error| format!("the CDI device node {path}: {error}"))?;
         let asked = [
@@ -137,7 +138,7 @@ impl DeviceNode {
         if asked.iter().any(|(asked, is)| asked.is_some_and(|asked| asked != *is)) {
             return Err(format!(
                 "the CDI device node {path} is to have another uid, gid or fileMode than on the node; give it those there"
-            ));
+            ).into());
         }
         Ok(path.into())
     }

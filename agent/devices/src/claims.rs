@@ -1,12 +1,13 @@
 //! Has drivers prepare a pod's ResourceClaims before its sandbox is made, and unprepare each after the last pod that had it. Every call may be made twice; a driver
 //! gets one at a time, and holds up no other.
 
+use crate::error::DeviceError;
 use crate::pb::dra::ClaimList;
 use crate::pb::dra::dra_plugin_client::DraPluginClient;
 use crate::prepared::{self, Record};
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
+use skiff_csi::calls::{ask, over, short};
 use skiff_volumes::Mounts;
-use skiff_volumes::calls::{ask, over, short};
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -58,7 +59,7 @@ impl Claims {
     }
 
     /// What a failure leaves goes with [`Claims::unprepare`].
-    pub async fn prepare(&self, pod: &Pod) -> Result<(), String> {
+    pub async fn prepare(&self, pod: &Pod) -> Result<(), DeviceError> {
         for entry in pod.spec.as_ref().and_then(|spec| spec.resource_claims.as_deref()).unwrap_or_default() {
             Box::pin(self.prepare_entry(pod, entry))
                 .await
@@ -68,7 +69,7 @@ impl Claims {
     }
 
     /// Each also when another cannot be.
-    pub async fn unprepare(&self, pod: &str) -> Result<(), String> {
+    pub async fn unprepare(&self, pod: &str) -> Result<(), DeviceError> {
         let own: Vec<_> = self.records.borrow().iter().filter(|one| one.pod == pod).cloned().collect();
         let mut outcome = Ok(());
         for record in own {
@@ -76,7 +77,7 @@ impl Claims {
                 Box::pin(self.release(&record)).await.map_err(|why| format!("the claim {:?}: {why}", record.entry)),
             );
         }
-        outcome
+        Ok(outcome?)
     }
 
     async fn prepare_entry(&self, pod: &Pod, entry: &PodResourceClaim) -> Result<(), String> {

@@ -1,5 +1,6 @@
 //! The node's handle on its plugins: it follows what each offers, and gives devices to containers.
 
+use crate::error::DeviceError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt};
@@ -120,7 +121,7 @@ impl Devices {
     }
 
     /// What a container needs before each of its starts, always for the same devices. None for a resource that is no plugin's.
-    pub async fn give(&self, holder: &Holder, resource: &str, count: usize) -> Result<Option<Allocation>, String> {
+    pub async fn give(&self, holder: &Holder, resource: &str, count: usize) -> Result<Option<Allocation>, DeviceError> {
         let offer = || self.offers.borrow().get(resource).cloned();
         let Some(Offer { turn, .. }) = offer() else { return Ok(None) };
         let _turn = turn.lock().await;
@@ -133,7 +134,9 @@ impl Devices {
                 let (mut plugin, candidates) = (plugin()?, self.ledger().candidates(&holder.pod, resource, &healthy));
                 let available = candidates.inherited.len() + candidates.free.len();
                 if available < count {
-                    return Err(format!("too few are healthy and free. Requested: {count}, Available: {available}"));
+                    return Err(
+                        format!("too few are healthy and free. Requested: {count}, Available: {available}").into()
+                    );
                 }
                 let preferred = plugin.preferred(&candidates, count).await?;
                 let ids = candidates.choose(count, &preferred);

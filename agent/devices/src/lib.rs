@@ -12,9 +12,12 @@
 //!
 //! Source: Kubernetes documentation, "Device Plugins" and "Dynamic Resource Allocation". Deliberately absent: containers.
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
 pub mod cdi;
 mod claims;
 mod devices;
+mod error;
 mod ledger;
 pub mod pb;
 mod plugin;
@@ -23,4 +26,5 @@ mod registration;
 
 pub use claims::Claims;
 pub use devices::{Devices, Offer};
+pub use error::DeviceError;
 pub use ledger::Holder;

@@ -1,5 +1,5 @@
 //! The messages and calls of `plugin.proto`, as they are generated from it.
-#![allow(clippy::all, reason = "generated")]
+#![allow(clippy::all, clippy::allow_attributes_without_reason, clippy::too_many_lines, reason = "generated")]
 
 tonic::include_proto!("v1beta1");
 

@@ -4,7 +4,7 @@ use crate::pb::dra::{Claim, Device};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skiff_api::devices::{DeviceId, held, is_reserved};
-use skiff_api::meta;
+use skiff_types::meta;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write as _};

@@ -9,6 +9,8 @@
 //!
 //! Names follow the Kubernetes DNS-Based Service Discovery specification, version 1.1.0.
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
 pub mod answer;
 mod cache;
 mod datagrams;
@@ -16,7 +18,6 @@ mod repeated;
 mod resolver;
 mod server;
 mod service;
-mod shares;
 pub mod upstream;
 pub mod zone;
 

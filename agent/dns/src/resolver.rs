@@ -14,6 +14,11 @@ use crate::cache::{Cache, Question};
 use crate::service::fqdn;
 use crate::upstream;
 
+skiff_types::message_error! {
+    /// A value of `--dns-upstream` that cannot be parsed.
+    InvalidUpstream
+}
+
 /// For so long one that failed is asked last, and one that leads back here not at all.
 const SHUNNED_FOR: Duration = Duration::from_secs(30);
 /// At once; they are in no client's share.
@@ -45,15 +50,15 @@ impl From<SocketAddr> for Upstream {
 
 /// `[DOMAIN=]ADDRESS[:PORT]`
 impl std::str::FromStr for Upstream {
-    type Err = String;
+    type Err = InvalidUpstream;
 
-    fn from_str(text: &str) -> Result<Upstream, String> {
+    fn from_str(text: &str) -> Result<Upstream, InvalidUpstream> {
         let (domain, address) = text.split_once('=').unwrap_or((".", text));
         let address = address.parse().or(address.parse().map(|ip| SocketAddr::new(ip, 53))).ok();
         let found = fqdn(domain).zip(address).map(|(domain, address)| Upstream { domain, address });
-        found.ok_or_else(|| {
+        Ok(found.ok_or_else(|| {
             format!("{text:?} is no resolver: write 192.0.2.1, 192.0.2.1:5353 or corp.example=192.0.2.1")
-        })
+        })?)
     }
 }
 

@@ -20,9 +20,9 @@ use crate::cache::Question;
 use crate::datagrams::{self, Inbox};
 use crate::repeated::Repeated;
 use crate::resolver::{Resolver, Upstream};
-use crate::shares::Shares;
 use crate::upstream;
 use crate::zone::Zone;
+use skiff_daemon::limiter::Limiter;
 
 /// Questions waiting for upstream at once; beyond them a client is told to try later rather than left waiting.
 const FORWARDS_MAX: usize = 512;
@@ -50,8 +50,8 @@ struct Shared {
     turn: AtomicUsize,
     forwards: Arc<Semaphore>,
     connections: Arc<Semaphore>,
-    forward_shares: Shares,
-    connection_shares: Shares,
+    forward_shares: Limiter,
+    connection_shares: Limiter,
 }
 
 impl Server {
@@ -85,8 +85,8 @@ impl Server {
             turn: AtomicUsize::new(0),
             forwards: Arc::new(Semaphore::new(FORWARDS_MAX)),
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-            forward_shares: Shares::new(FORWARDS_OF_ONE_MAX),
-            connection_shares: Shares::new(CONNECTIONS_OF_ONE_MAX),
+            forward_shares: Limiter::new("forwarded DNS queries", usize::MAX, FORWARDS_OF_ONE_MAX),
+            connection_shares: Limiter::new("DNS connections", usize::MAX, CONNECTIONS_OF_ONE_MAX),
         });
         let mut tasks = JoinSet::new();
         let mut addresses = Vec::new();
@@ -198,7 +198,7 @@ async fn serve_tcp(listener: TcpListener, shared: Arc<Shared>) {
         match accepted {
             Ok((stream, from)) => {
                 // Dropped at once: whoever has so many open already can wait for one of them.
-                let Some(share) = shared.connection_shares.take(from.ip()) else { continue };
+                let Some(share) = shared.connection_shares.try_acquire(from.ip()) else { continue };
                 let shared = shared.clone();
                 tokio::spawn(async move {
                     converse(stream, from.ip(), &shared).await;
@@ -270,7 +270,7 @@ impl Shared {
         if let Some(known) = resolver.known(&question) {
             return Some(known);
         }
-        let _room = (self.forward_shares.take(from)?, self.forwards.try_acquire().ok()?);
+        let _room = (self.forward_shares.try_acquire(from)?, self.forwards.try_acquire().ok()?);
         resolver.fetch(question).await
     }
 }

@@ -1,14 +1,9 @@
 //! Who may come in at the ports: so many connections in whole, and so many from one address, so that nobody takes the places of all others.
 
-use std::collections::HashMap;
-use std::io;
+use skiff_daemon::limiter::{Limited, Limiter, Slot, source_of};
 use std::net::IpAddr;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll};
+use std::sync::Arc;
 use std::time::Duration;
-
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -42,24 +37,16 @@ impl Default for Bounds {
     }
 }
 
-/// How many are in from each address.
-type Sources = Arc<Mutex<HashMap<IpAddr, usize>>>;
-
 /// The places of all ports. A copy is for the same ones.
 #[derive(Clone)]
 pub struct Gate {
     places: Arc<Semaphore>,
     capacity: u32,
-    each: usize,
-    sources: Sources,
+    per_source: Limiter,
 }
 
-/// A client's place, until this is dropped.
-pub struct Place {
-    _permit: OwnedSemaphorePermit,
-    source: IpAddr,
-    sources: Sources,
-}
+/// A client's connection, which holds its share of both limits.
+pub type Guest = Limited<TcpStream, (OwnedSemaphorePermit, Slot)>;
 
 impl Gate {
     pub fn new(bounds: &Bounds) -> Gate {
@@ -67,8 +54,7 @@ impl Gate {
         Gate {
             places,
             capacity: u32::try_from(bounds.connections).unwrap_or(u32::MAX),
-            each: bounds.connections_each,
-            sources: Sources::default(),
+            per_source: Limiter::new("Ingress connections", usize::MAX, bounds.connections_each),
         }
     }
 
@@ -87,71 +73,7 @@ impl Gate {
     }
 
     /// None where enough are in from the same address.
-    pub fn enter(&self, permit: OwnedSemaphorePermit, source: IpAddr) -> Option<Place> {
-        // Who has one address of an IPv6 network has all of it.
-        let source = if let IpAddr::V6(ip) = source { IpAddr::V6((ip.to_bits() >> 64 << 64).into()) } else { source };
-        let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = sources.entry(source).or_default();
-        if *count >= self.each {
-            return None;
-        }
-        *count += 1;
-        Some(Place { _permit: permit, source, sources: self.sources.clone() })
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = sources.get_mut(&self.source) {
-            *count -= 1;
-            if *count == 0 {
-                sources.remove(&self.source);
-            }
-        }
-    }
-}
-
-/// A connection with its place: whoever has it last, after an upgrade too, gives the place back with it.
-pub struct Guest {
-    pub stream: TcpStream,
-    _place: Place,
-}
-
-impl Guest {
-    pub fn new(stream: TcpStream, place: Place) -> Guest {
-        Guest { stream, _place: place }
-    }
-}
-
-impl AsyncRead for Guest {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
-    }
-}
-
-impl AsyncWrite for Guest {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, pieces)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+    pub fn enter(&self, permit: OwnedSemaphorePermit, source: IpAddr) -> Option<(OwnedSemaphorePermit, Slot)> {
+        Some((permit, self.per_source.try_acquire(source_of(source))?))
     }
 }

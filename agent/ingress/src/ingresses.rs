@@ -139,10 +139,15 @@ impl<'i> Source<'i> {
 fn terms(ingress: &Ingress) -> Terms {
     let said = |name: &str| ingress.metadata.annotations.as_ref()?.get(&format!("{PREFIX}{name}"));
     let number = |name: &str| said(name).and_then(|text| text.parse::<u64>().ok()).filter(|number| *number > 0);
-    let patience = number("answer-timeout-seconds").map_or(Terms::default().answer_timeout, Duration::from_secs);
+    // The second name of each pair is an alias from earlier releases.
+    let patience = number("response-timeout-seconds")
+        .or(number("answer-timeout-seconds"))
+        .map_or(Terms::default().answer_timeout, Duration::from_secs);
     Terms {
         to_https: said("ssl-redirect").is_none_or(|text| text != "false"),
-        body_bytes_max: number("body-mib-max").map_or(u64::MAX, |mib| mib.saturating_mul(1 << 20)),
+        body_bytes_max: number("max-body-size-mib")
+            .or(number("body-mib-max"))
+            .map_or(u64::MAX, |mib| mib.saturating_mul(1 << 20)),
         answer_timeout: patience.min(Terms::TIMEOUT_MAX),
         whole_timeout: None,
     }

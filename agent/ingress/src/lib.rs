@@ -30,6 +30,8 @@
 //!
 //! A request goes straight to a pod: no Service address and no translation is on its way.
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
 mod answer;
 mod asked;
 pub mod certificates;

@@ -136,7 +136,7 @@ async fn why_there_is_no_answer_is_told() {
     check(&[gone], "GET / HTTP/1.1\r\nhost: b.example", "404").await;
     check(&[gone], "GET /a/../b HTTP/1.1\r\nhost: a.example", "400").await;
     let (silent, _) = pod(Pod::Silent).await;
-    let impatient = world(&[silent], Speaks::Http1, json!({"ingress.skiff.dev/answer-timeout-seconds": "1"})).await;
+    let impatient = world(&[silent], Speaks::Http1, json!({"ingress.skiff.dev/response-timeout-seconds": "1"})).await;
     let said = impatient.ask(GET, "").await;
     assert!(said.starts_with("HTTP/1.1 504") && said.contains("within 1 s"), "{said}");
 }
@@ -164,7 +164,7 @@ async fn connections_to_pods_are_kept_and_one_that_was_closed_is_no_failure() {
 #[tokio::test]
 async fn a_body_is_as_long_as_the_ingress_allows() {
     let (at, _) = pod(Pod::Keeps).await;
-    let world = world(&[at], Speaks::Http1, json!({"ingress.skiff.dev/body-mib-max": "1"})).await;
+    let world = world(&[at], Speaks::Http1, json!({"ingress.skiff.dev/max-body-size-mib": "1"})).await;
     let post = "POST / HTTP/1.1\r\nhost: a.example\r\n";
     let said = world.ask(&format!("{post}content-length: {}", (1 << 20) + 1), "").await;
     assert!(said.starts_with("HTTP/1.1 413"), "{said}");

@@ -17,6 +17,8 @@
 //! /32 route to each pod. No bridge and no ARP take part. A connection's first packet passes chain `services`, where one map lookup finds its
 //! service port and another an endpoint, whatever the number of services; conntrack does the rest.
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
 mod announce;
 pub mod change;
 pub mod cni;

@@ -16,6 +16,8 @@
 //!
 //! Deliberately absent: the API, its streams, and any knowledge of other nodes.
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
 mod actor;
 #[cfg(test)]
 mod bounded_memory;
@@ -59,6 +61,6 @@ pub use streams::relay::{ExecStream, Output};
 pub use streams::visible::{Directory, VisibleContainer, VisiblePod};
 pub use streams::{ExecRequest, LogRequest, StreamError};
 pub use traits::{
-    EnsuredImage, HostPort, ImageError, ImageSource, NodeSource, PodIdentity, PodNetwork, PullPolicy, RuntimeClasses,
-    TokenRequest, TokenSource,
+    EnsuredImage, HostPort, ImageError, ImageSource, NodeError, NodeSource, PodIdentity, PodNetwork, PullPolicy,
+    RuntimeClasses, TokenRequest, TokenSource,
 };

@@ -40,9 +40,9 @@ pub trait PodNetwork: Send + Sync + 'static {
         netns: PathBuf,
         ports: Vec<HostPort>,
         bandwidth: [Option<u64>; 2],
-    ) -> BoxFuture<'static, Result<Vec<IpAddr>, String>>;
+    ) -> BoxFuture<'static, Result<Vec<IpAddr>, NodeError>>;
     /// Takes everything back that `attach` gave.
-    fn detach(&self, uid: String) -> BoxFuture<'static, Result<(), String>>;
+    fn detach(&self, uid: String) -> BoxFuture<'static, Result<(), NodeError>>;
 }
 
 /// A token for a pod's service account.
@@ -65,13 +65,13 @@ pub struct TokenRequest {
 /// Asks the API for tokens.
 pub trait TokenSource: Send + Sync + 'static {
     /// A fresh token.
-    fn service_account_token(&self, request: TokenRequest) -> BoxFuture<'static, Result<String, String>>;
+    fn service_account_token(&self, request: TokenRequest) -> BoxFuture<'static, Result<String, NodeError>>;
 }
 
 /// Asks the API for RuntimeClasses.
 pub trait RuntimeClasses: Send + Sync + 'static {
     /// The handler of the class of this name.
-    fn handler(&self, class: String) -> BoxFuture<'static, Result<String, String>>;
+    fn handler(&self, class: String) -> BoxFuture<'static, Result<String, NodeError>>;
 }
 
 /// When to look for a newer image.
@@ -178,5 +178,10 @@ pub trait ImageSource: Send + Sync + 'static {
 /// This node's own Node object.
 pub trait NodeSource: Send + Sync + 'static {
     /// Reads it from the API.
-    fn node(&self) -> BoxFuture<'static, Result<k8s_openapi::api::core::v1::Node, String>>;
+    fn node(&self) -> BoxFuture<'static, Result<k8s_openapi::api::core::v1::Node, NodeError>>;
+}
+
+skiff_types::message_error! {
+    /// A service that the node provides to its pods failed. The message becomes a pod event.
+    NodeError
 }

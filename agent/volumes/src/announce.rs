@@ -1,10 +1,10 @@
 //! What the cluster hears of a node's drivers and their volumes: its CSINode, labels of topology, and the volumes that must not be taken from it.
 
 use crate::cluster::{Cluster, STORAGE};
-use crate::csi::NodeGetInfoResponse;
 use crate::records::Records;
 use serde_json::{Value, json};
-use skiff_api::meta;
+use skiff_csi::csi::NodeGetInfoResponse;
+use skiff_types::meta;
 use std::collections::BTreeSet;
 
 fn path(cluster: &dyn Cluster) -> String {

@@ -1,10 +1,15 @@
 //! What volumes need of the cluster: the API, with the rights of their node.
 
-use crate::terms::{Texts, secrets};
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::{PersistentVolume, SecretReference};
 use serde_json::{Value, json};
+use skiff_csi::terms::{Texts, secrets};
 use std::sync::Arc;
+
+skiff_types::message_error! {
+    /// A request to the API server failed.
+    ApiFailure
+}
 
 pub(crate) const STORAGE: &str = "/apis/storage.k8s.io/v1";
 /// Attempts at a write that somebody else's write came before.
@@ -15,7 +20,12 @@ pub trait Cluster: Send + Sync + 'static {
     /// The node's name.
     fn node(&self) -> &str;
     /// One request (a patch is a merge patch); the code and the document of its answer.
-    fn request(&self, method: &'static str, path: String, body: Value) -> BoxFuture<'_, Result<(u16, Value), String>>;
+    fn request(
+        &self,
+        method: &'static str,
+        path: String,
+        body: Value,
+    ) -> BoxFuture<'_, Result<(u16, Value), ApiFailure>>;
     /// The volume of a claim that a pod of the node has, as the node was told last.
     fn volume(&self, namespace: &str, claim: &str) -> Option<Arc<PersistentVolume>>;
     /// Tells a warning about the node.
@@ -35,10 +45,10 @@ impl dyn Cluster {
     }
 
     /// Null for what is not there.
-    pub async fn find(&self, path: &str) -> Result<Value, String> {
+    pub async fn find(&self, path: &str) -> Result<Value, ApiFailure> {
         match self.request("GET", path.into(), Value::Null).await? {
             (404, _) => Ok(Value::Null),
-            answer => document("GET", path, answer),
+            answer => Ok(document("GET", path, answer)?),
         }
     }
 
@@ -60,7 +70,7 @@ impl dyn Cluster {
         for _ in 0..ATTEMPTS {
             let object = self.find(path).await?;
             let Some(mut patch) = patch(&object) else { return Ok(()) };
-            patch["metadata"]["resourceVersion"] = json!(skiff_api::meta::resource_version(&object));
+            patch["metadata"]["resourceVersion"] = json!(skiff_types::meta::resource_version(&object));
             match self.request("PATCH", format!("{path}{below}"), patch).await? {
                 (409, _) => {}
                 answer => return document("PATCH", path, answer).map(drop),
@@ -75,7 +85,7 @@ impl dyn Cluster {
         };
         match self.find(&format!("/api/v1/namespaces/{namespace}/secrets/{name}")).await? {
             Value::Null => Err(format!("the Secret {namespace}/{name}, which the driver is to be given, is not there")),
-            secret => secrets(&secret),
+            secret => Ok(secrets(&secret)?),
         }
     }
 }

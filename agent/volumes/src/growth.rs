@@ -1,14 +1,14 @@
 //! A volume that its driver has made larger: the node has what is on it follow, and says so at the claim.
 
-use crate::calls::ask;
 use crate::cluster::Cluster;
-use crate::csi::{CapacityRange, NodeExpandVolumeRequest};
 use crate::records::Record;
 use crate::registry::{EXPAND_VOLUME, Registry, SINGLE_NODE_MULTI_WRITER};
-use crate::terms::{Driven, RESIZE_PENDING, size_bytes};
 use serde_json::{Value, json};
-use skiff_api::meta;
-use skiff_api::quantity::Quantity;
+use skiff_csi::calls::ask;
+use skiff_csi::csi::{CapacityRange, NodeExpandVolumeRequest};
+use skiff_csi::terms::{Driven, RESIZE_PENDING, size_bytes};
+use skiff_types::meta;
+use skiff_types::quantity::Quantity;
 
 const FAILED: &str = "NodeResizeError";
 

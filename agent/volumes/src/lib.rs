@@ -9,8 +9,9 @@
 //! What is undone follows from the records alone, so a node that reaches no server lets go of its volumes too. Nothing here removes a directory with what is in it:
 //! a volume may be mounted there.
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
 mod announce;
-pub mod calls;
 mod cluster;
 mod growth;
 mod mounts;
@@ -20,21 +21,10 @@ mod publish;
 mod records;
 mod registry;
 mod stats;
-pub mod terms;
 mod wanted;
 
-pub use cluster::Cluster;
-pub use mounts::Mounts;
+pub use cluster::{ApiFailure, Cluster};
+pub use mounts::{Mounts, VolumeError};
 pub use paths::{KUBELET_DIR, KubeletDir};
 pub use stats::VolumeStats;
 pub use wanted::{Ownership, Source, Wanted};
-
-/// The messages and services of drivers.
-pub mod csi {
-    tonic::include_proto!("csi.v1");
-}
-
-/// Those of who registers them.
-pub mod registration {
-    tonic::include_proto!("pluginregistration");
-}

@@ -2,22 +2,23 @@
 //!
 //! Every step may be taken twice, so whoever fails begins again from the start. A driver is not believed: what it says it has mounted or unmounted is looked for.
 
-use crate::calls::{ask, connect, undo};
 use crate::cluster::{Cluster, STORAGE};
-use crate::csi::{
-    NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest,
-};
 use crate::paths::{KubeletDir, aside, is_mounted, make};
 use crate::publish::{self, Publication, RESERVED};
 use crate::records::{Record, Records, lock};
 use crate::registry::{Driver, Registry, Sort};
 use crate::stats::{self, VolumeStats};
-use crate::terms::{Driven, size_bytes, texts};
 use crate::wanted::{Ownership, Source, Wanted};
 use crate::{announce, growth, nfs};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Map, Value, json};
-use skiff_api::meta;
+use skiff_csi::calls::{ask, connect, undo};
+use skiff_csi::csi::{
+    NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest,
+};
+use skiff_csi::terms::{Driven, size_bytes, texts};
+use skiff_types::meta;
+use skiff_types::read::Decode as _;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,6 +26,11 @@ use std::time::Duration;
 use tokio::net::UnixStream;
 use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 use tokio::time::{Instant, sleep};
+
+skiff_types::message_error! {
+    /// A volume could not be mounted or unmounted, or its driver is unreachable.
+    VolumeError
+}
 
 /// How long an attachment is waited for before the pod is told why it waits.
 const ATTACH_MAX: Duration = Duration::from_secs(15);
@@ -46,7 +52,7 @@ pub struct Mounts {
 
 impl Mounts {
     /// `records`: a directory that outlives the agent.
-    pub fn open(dir: KubeletDir, records: PathBuf, cluster: Arc<dyn Cluster>) -> Result<Arc<Mounts>, String> {
+    pub fn open(dir: KubeletDir, records: PathBuf, cluster: Arc<dyn Cluster>) -> Result<Arc<Mounts>, VolumeError> {
         let (registry, records) = (Arc::new(Registry::new(dir.clone(), cluster.clone())), Records::open(records)?);
         let (turns, telling, freed) = Default::default();
         Ok(Arc::new(Mounts { dir, cluster, registry, records, turns, telling, freed }))
@@ -78,13 +84,13 @@ impl Mounts {
     }
 
     /// A connection to a driver, for the control plane.
-    pub async fn connect(&self, driver: &str) -> Result<UnixStream, String> {
-        connect(&self.registry.get(driver).await?.socket).await
+    pub async fn connect(&self, driver: &str) -> Result<UnixStream, VolumeError> {
+        Ok(connect(&self.registry.get(driver).await?.socket).await.map_err(String::from)?)
     }
 
     /// The same to a driver of devices.
-    pub async fn connect_for_devices(&self, driver: &str) -> Result<UnixStream, String> {
-        connect(&self.registry.find(Sort::Devices, driver).await?.socket).await
+    pub async fn connect_for_devices(&self, driver: &str) -> Result<UnixStream, VolumeError> {
+        Ok(connect(&self.registry.find(Sort::Devices, driver).await?.socket).await.map_err(String::from)?)
     }
 
     /// How full the volumes of claims are, each once.
@@ -96,7 +102,12 @@ impl Mounts {
     }
 
     /// Mounts a volume at its target. What a failure leaves goes with [`Mounts::tear_down`].
-    pub async fn set_up(self: &Arc<Self>, pod: &Pod, wanted: &Wanted, read_only: bool) -> Result<Ownership, String> {
+    pub async fn set_up(
+        self: &Arc<Self>,
+        pod: &Pod,
+        wanted: &Wanted,
+        read_only: bool,
+    ) -> Result<Ownership, VolumeError> {
         let pod_uid = pod.metadata.uid.clone().unwrap_or_default();
         let mut record = Record { target: wanted.target(&pod_uid), pod_uid, read_only, ..Record::default() };
         record.driver = match wanted.source.clone() {
@@ -104,13 +115,13 @@ impl Mounts {
                 record.handle.clone_from(&record.target);
                 self.records.keep(&record).await?;
                 let target = self.dir.here(&record.target);
-                return aside(move || nfs::mount(&source, &options, &target)).await.map(|()| Ownership::Leave);
+                return Ok(aside(move || nfs::mount(&source, &options, &target)).await.map(|()| Ownership::Leave)?);
             }
             Source::Inline(source) => source.driver,
             Source::Persistent(_) => wanted.driven().map(|one| one.source.driver.clone()).unwrap_or_default(),
         };
         let driver = self.registry.get(&record.driver).await?;
-        let object = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await?;
+        let object = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await.map_err(String::from)?;
         let Publication { mut request, secret, gives } = publish::plan(pod, wanted, &object, &driver.can)?;
         (request.readonly, request.secrets) = (read_only, self.cluster.secrets(secret.as_ref()).await?);
         (record.handle, record.staging) = (request.volume_id.clone(), request.staging_target_path.clone());
@@ -143,14 +154,14 @@ impl Mounts {
     }
 
     /// Undoes all that was begun for a pod; each volume also when another cannot be.
-    pub async fn tear_down(&self, pod_uid: &str) -> Result<(), String> {
+    pub async fn tear_down(&self, pod_uid: &str) -> Result<(), VolumeError> {
         let release = |record: Record| async move {
             let _turn = self.turn(&record).await;
             let told = |why| format!("UnmountVolume.TearDown failed for volume {:?} : {why}", record.handle);
             self.release(&record).await.map_err(told)
         };
         let all = self.records.find(|record| record.pod_uid == pod_uid).into_iter().map(release);
-        futures_util::future::join_all(all).await.into_iter().collect()
+        Ok(futures_util::future::join_all(all).await.into_iter().collect::<Result<(), String>>()?)
     }
 
     async fn turn(&self, record: &Record) -> OwnedMutexGuard<()> {
@@ -329,7 +340,7 @@ impl Mounts {
         if meta::uid(&pod) != record.pod_uid || is_unstaged {
             return Ok(());
         }
-        let pod: Pod = skiff_api::read::read(pod.to_string().as_bytes()).map_err(|error| error.to_string())?;
+        let pod: Pod = Pod::decode(pod.to_string().as_bytes()).map_err(|error| error.to_string())?;
         let claimed = record
             .claim
             .as_ref()
@@ -342,7 +353,7 @@ impl Mounts {
             .find(|one| one.target(&record.pod_uid) == record.target)
             .ok_or("its object is gone")?;
         let driver = self.registry.get(&record.driver).await?;
-        let object = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await?;
+        let object = self.cluster.find(&format!("{STORAGE}/csidrivers/{}", driver.name)).await.map_err(String::from)?;
         let Publication { mut request, secret, .. } = publish::plan(&pod, &wanted, &object, &driver.can)?;
         (request.readonly, request.secrets) = (record.read_only, self.cluster.secrets(secret.as_ref()).await?);
         if let Some((volume, (uid, _))) = wanted.driven().zip(record.attachment.as_ref()) {

@@ -2,14 +2,14 @@
 //!
 //! Source of the keys and rules: Kubernetes API reference, "CSIDriver".
 
-use crate::csi::{Capabilities, NodePublishVolumeRequest};
 use crate::paths::KUBELET_DIR;
 use crate::registry::{SINGLE_NODE_MULTI_WRITER, STAGE_UNSTAGE_VOLUME, VOLUME_MOUNT_GROUP};
-use crate::terms::{capability, hash};
 use crate::wanted::{Source, Wanted};
 use k8s_openapi::api::core::v1::{Pod, SecretReference};
 use serde_json::Value;
-use skiff_api::meta;
+use skiff_csi::csi::{Capabilities, NodePublishVolumeRequest};
+use skiff_csi::terms::{capability, hash};
+use skiff_types::meta;
 
 /// Keys of a volume's context by which the node speaks, and nobody else.
 pub const RESERVED: &str = "csi.storage.k8s.io/";

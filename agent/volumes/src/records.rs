@@ -2,8 +2,8 @@
 //! instant finds all that is to be undone.
 
 use crate::paths::{aside, make};
-use crate::terms::hash;
 use serde::{Deserialize, Serialize};
+use skiff_csi::terms::hash;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};

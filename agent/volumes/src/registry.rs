@@ -4,15 +4,15 @@
 //! Each socket has a task of its own, so one that never answers holds up no other.
 
 use crate::announce;
-use crate::calls::{ask, connect, over, short};
 use crate::cluster::Cluster;
-use crate::csi::identity_client::IdentityClient;
-use crate::csi::node_client::NodeClient;
-use crate::csi::{Capabilities, NodeGetInfoResponse, Nothing};
 use crate::paths::KubeletDir;
-use crate::registration::registration_client::RegistrationClient;
-use crate::registration::{self, RegistrationStatus};
-use skiff_api::meta::names;
+use skiff_csi::calls::{ask, connect, over, short};
+use skiff_csi::csi::identity_client::IdentityClient;
+use skiff_csi::csi::node_client::NodeClient;
+use skiff_csi::csi::{Capabilities, NodeGetInfoResponse, Nothing};
+use skiff_csi::registration::registration_client::RegistrationClient;
+use skiff_csi::registration::{self, RegistrationStatus};
+use skiff_types::meta::names;
 use std::collections::BTreeMap;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};

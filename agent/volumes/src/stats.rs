@@ -1,8 +1,8 @@
 //! How full volumes are, as their drivers say. They are asked when somebody wants to know; one that is slow is left out.
 
-use crate::csi::{NodeGetVolumeStatsRequest, VolumeUsage};
 use crate::records::Record;
 use crate::registry::{GET_VOLUME_STATS, Registry};
+use skiff_csi::csi::{NodeGetVolumeStatsRequest, VolumeUsage};
 use std::time::Duration;
 
 /// Well within the time that a scrape of metrics has.

@@ -1,8 +1,8 @@
 //! What a pod wants mounted, and where that is: at the places where a kubelet has it, because drivers read names out of them.
 
 use crate::paths::KUBELET_DIR;
-use crate::terms::{Driven, is_block};
 use k8s_openapi::api::core::v1::{CSIVolumeSource, NFSVolumeSource, PersistentVolume, Volume};
+use skiff_csi::terms::{Driven, is_block};
 use std::sync::Arc;
 
 /// One volume of a pod.

@@ -4,8 +4,9 @@
 //! one is conditional on the key's absence, so two servers can never hand out the same address, and nothing has to be
 //! repaired afterwards.
 
-use crate::config::{Cidr, Config};
+use crate::config::Config;
 use crate::metadata;
+use crate::service_cidr::ServiceCidr;
 use crate::state::State;
 use crate::storage::encode::Stored;
 use crate::storage::read::Fresh;
@@ -160,7 +161,7 @@ type Refusal = Option<FieldError>;
 
 /// Nobody gets what is meant for other Services by naming an address of theirs as an external one. Those that a Service named before a range had them stay: there, nodes let
 /// the Service go first whose own the address is.
-fn outside_of_ranges(ranges: &[Cidr], new: &Value, old: Option<&Value>) -> Refusal {
+fn outside_of_ranges(ranges: &[ServiceCidr], new: &Value, old: Option<&Value>) -> Refusal {
     let named = |service| meta::list_at(service, &["spec", "externalIPs"]);
     let before = old.map(named).unwrap_or_default();
     let range_of = |ip: &Value| {
@@ -209,7 +210,8 @@ async fn assign_addresses(state: &State, new: &mut Value, before: &[String]) -> 
 
 async fn any_address(state: &State, family: &Value) -> Result<IpAddr, Status> {
     let own = state.config.service_cidrs();
-    let of_family = |all: Vec<Cidr>| all.into_iter().filter(|range| family == range.family()).collect::<Vec<_>>();
+    let of_family =
+        |all: Vec<ServiceCidr>| all.into_iter().filter(|range| family == range.family()).collect::<Vec<_>>();
     if let Some(free) = free_address(state, &of_family(state.service_ranges.now(&own))).await? {
         return Ok(free);
     }
@@ -235,7 +237,7 @@ async fn against(state: &State, wanted: &str, before: &[String]) -> Result<Optio
     }
     let Some(range) = ranges.iter().find(|range| range.offset(ip).is_some()) else { return elsewhere };
     // IPv6 has no broadcast address.
-    let is_inner = |range: &Cidr| {
+    let is_inner = |range: &ServiceCidr| {
         range.offset(ip).is_some_and(|at| at != 0 && (ip.is_ipv6() || at != u128::from(range.size() - 1)))
     };
     if !ranges.iter().any(is_inner) {
@@ -249,22 +251,22 @@ async fn against(state: &State, wanted: &str, before: &[String]) -> Result<Optio
 }
 
 /// The lowest addresses are drawn last: they are where people put fixed ones (as upstream splits the range).
-fn fixed_band(cidr: Cidr) -> u32 {
+fn fixed_band(cidr: ServiceCidr) -> u32 {
     (cidr.size() / 16).clamp(16.min(cidr.size() / 2), 256)
 }
 
 /// Which addresses of a range are drawn: from and to, included.
-fn drawn_band(cidr: Cidr) -> (u32, u32) {
+fn drawn_band(cidr: ServiceCidr) -> (u32, u32) {
     let last = cidr.size() - 2;
     (fixed_band(cidr).min(last), last)
 }
 
 /// One of the ranges, each as often as it has addresses.
-fn draw_range(ranges: &[Cidr], outside: &crate::outside::Outside) -> Option<Cidr> {
+fn draw_range(ranges: &[ServiceCidr], outside: &crate::outside::Outside) -> Option<ServiceCidr> {
     if let [only] = ranges {
         return Some(*only);
     }
-    let all = ranges.iter().map(Cidr::size).fold(0, u32::saturating_add);
+    let all = ranges.iter().map(ServiceCidr::size).fold(0, u32::saturating_add);
     let mut at = outside.between(0, all.checked_sub(1)?);
     let found = ranges.iter().find(|range| {
         let is_here = at < range.size();
@@ -274,7 +276,7 @@ fn draw_range(ranges: &[Cidr], outside: &crate::outside::Outside) -> Option<Cidr
     found.or(ranges.last()).copied()
 }
 
-async fn free_address(state: &State, ranges: &[Cidr]) -> Result<Option<IpAddr>, Status> {
+async fn free_address(state: &State, ranges: &[ServiceCidr]) -> Result<Option<IpAddr>, Status> {
     for _ in 0..DRAWS_MAX {
         let Some(cidr) = draw_range(ranges, &state.config.outside) else { return Ok(None) };
         let (low, last) = drawn_band(cidr);
@@ -392,7 +394,7 @@ mod tests {
 
     #[test]
     fn no_service_names_an_address_of_others() {
-        let ranges: Vec<Cidr> = ["10.43.0.0/16", "10.9.0.0/24"].map(|text| text.parse().unwrap()).into();
+        let ranges: Vec<ServiceCidr> = ["10.43.0.0/16", "10.9.0.0/24"].map(|text| text.parse().unwrap()).into();
         let check = |before: &[&str], after: &[&str], expect: Option<&str>| {
             let service = |ips: &[&str]| json!({"spec": {"externalIPs": ips}});
             let found = outside_of_ranges(&ranges, &service(after), Some(&service(before)));
@@ -407,7 +409,7 @@ mod tests {
 
     #[test]
     fn ranges_are_drawn_by_their_size() {
-        let ranges: Vec<Cidr> = ["10.0.0.0/24", "10.1.0.0/25"].map(|text| text.parse().unwrap()).into();
+        let ranges: Vec<ServiceCidr> = ["10.0.0.0/24", "10.1.0.0/25"].map(|text| text.parse().unwrap()).into();
         let outside = crate::outside::Outside::default();
         let mut drawn = [0, 0];
         for _ in 0..3000 {

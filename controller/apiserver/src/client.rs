@@ -171,7 +171,7 @@ impl Client {
 
     async fn answer(&self, info: RequestInfo, query: Query, body: Body, told: &mut Notices) -> Result<Answer, Status> {
         let wanted = Attributes::from(&info);
-        let decision = authorize::decide(&self.state, &self.user, &wanted).await?;
+        let decision = authorize::decide(&self.state.authorizer, &self.user, &wanted).await?;
         told.decided(&decision);
         authorize::enforce(decision, &self.user, &wanted)?;
         let (user, agent, fence) = (self.user.clone(), self.agent.clone(), self.fence);
@@ -332,7 +332,7 @@ impl Client {
     /// # Errors
     /// Something is left, or one of them does not answer.
     pub async fn delete_elsewhere(&self, namespace: &str) -> Result<(), Status> {
-        aggregate::delete_content(&self.state, &self.user, namespace).await
+        aggregate::delete_content(&self.state.aggregator, &self.user, namespace).await
     }
 
     /// Removes the `kubernetes` finalizer of a namespace that is empty.

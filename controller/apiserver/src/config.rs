@@ -8,6 +8,7 @@ use crate::auth::webhooks::AuthorizerOptions;
 use crate::beside::Service;
 use crate::bounds::Bounds;
 use crate::outside::Outside;
+use crate::service_cidr::ServiceCidr;
 use futures_util::future::BoxFuture;
 use skiff_api::status::Status;
 use skiff_api::usage::Usage;
@@ -29,9 +30,9 @@ pub struct Config {
     /// Who hears of requests, and of which; None: nobody.
     pub audit: Option<AuditOptions>,
     /// Where cluster IPs come from; the first address is the `kubernetes` Service's.
-    pub service_cidr: Cidr,
+    pub service_cidr: ServiceCidr,
     /// The same of the other family, in a cluster that has both.
-    pub second_service_cidr: Option<Cidr>,
+    pub second_service_cidr: Option<ServiceCidr>,
     /// Ports for NodePort Services, both ends included.
     pub node_port_range: (u16, u16),
     /// The addresses of `--load-balancer-pool`, which Services cannot name as `externalIPs`.
@@ -122,7 +123,7 @@ impl std::fmt::Debug for OwnPaths {
 
 impl Config {
     /// The server's own ranges for Services; one that asks for no family gets that of the first.
-    pub fn service_cidrs(&self) -> Vec<Cidr> {
+    pub fn service_cidrs(&self) -> Vec<ServiceCidr> {
         std::iter::once(self.service_cidr).chain(self.second_service_cidr).collect()
     }
 
@@ -135,7 +136,7 @@ impl Config {
             admission: AdmissionOptions::default(),
             audit: None,
             balancer_pool: Vec::new(),
-            service_cidr: Cidr { base: IpAddr::from([10, 43, 0, 0]), bits: 16 },
+            service_cidr: ServiceCidr::default(),
             node_port_range: (30000, 32767),
             anonymous: true,
             tokens,
@@ -154,102 +155,6 @@ impl Config {
             beside: None,
             bounds: Bounds::default(),
             outside: Outside::default(),
-        }
-    }
-}
-
-/// A range such as `10.43.0.0/16` or `fd00:43::/112`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cidr {
-    pub base: IpAddr,
-    /// Length of the prefix, 8 to 30 (to 126 for IPv6).
-    pub bits: u8,
-}
-
-impl Cidr {
-    /// How many addresses the range has; of a vast one, how many are drawn from.
-    pub fn size(&self) -> u32 {
-        1 << self.host_bits().min(31)
-    }
-
-    /// The address `offset` above the base.
-    pub fn nth(&self, offset: u32) -> IpAddr {
-        match self.base {
-            IpAddr::V4(base) => IpAddr::V4(base.to_bits().saturating_add(offset).into()),
-            IpAddr::V6(base) => IpAddr::V6(base.to_bits().saturating_add(offset.into()).into()),
-        }
-    }
-
-    /// How far an address is above the base, when it is inside.
-    pub fn offset(&self, ip: IpAddr) -> Option<u128> {
-        number(ip)
-            .checked_sub(number(self.base))
-            .filter(|above| above >> self.host_bits() == 0 && family(ip) == self.family())
-    }
-
-    /// `IPv4` or `IPv6`.
-    pub fn family(&self) -> &'static str {
-        family(self.base)
-    }
-
-    fn host_bits(&self) -> u8 {
-        (if self.base.is_ipv4() { 32_u8 } else { 128 }).saturating_sub(self.bits)
-    }
-}
-
-/// `IPv4` or `IPv6`, as the API calls them.
-pub(crate) fn family(ip: IpAddr) -> &'static str {
-    if ip.is_ipv4() { "IPv4" } else { "IPv6" }
-}
-
-fn number(ip: IpAddr) -> u128 {
-    match ip {
-        IpAddr::V4(ip) => ip.to_bits().into(),
-        IpAddr::V6(ip) => ip.to_bits(),
-    }
-}
-
-impl std::fmt::Display for Cidr {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.base, self.bits)
-    }
-}
-
-impl std::str::FromStr for Cidr {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let bad = |why: &str| format!("{text:?} is not a range such as 10.43.0.0/16: {why}");
-        let (base, bits) = text.split_once('/').ok_or_else(|| bad("there is no /"))?;
-        let base: IpAddr = base.parse().map_err(|_| bad("the address cannot be read"))?;
-        let bits: u8 = bits.parse().map_err(|_| bad("the length of the prefix cannot be read"))?;
-        let range = Cidr { base, bits };
-        if bits < 8 || range.host_bits() < 2 {
-            return Err(bad("the prefix must have 8 to 30 bits (to 126 for IPv6)"));
-        }
-        if number(base).trailing_zeros() < range.host_bits().into() {
-            return Err(bad("the address has bits below the prefix"));
-        }
-        Ok(range)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ranges() {
-        let cidr: Cidr = "10.43.0.0/16".parse().unwrap();
-        assert_eq!((cidr.size(), cidr.nth(10).to_string()), (65536, "10.43.0.10".into()));
-        assert_eq!(cidr.offset("10.43.1.0".parse().unwrap()), Some(256));
-        assert_eq!(cidr.offset("10.44.0.0".parse().unwrap()), None);
-        let vast: Cidr = "fd43::/64".parse().unwrap();
-        assert_eq!((vast.size(), vast.nth(10).to_string()), (1 << 31, "fd43::a".into()));
-        assert_eq!(["fd43::1:0:0", "fd43:0:0:1::"].map(|ip| vast.offset(ip.parse().unwrap())), [Some(1 << 32), None]);
-        assert_eq!(cidr.offset("::a2b:1".parse().unwrap()), None);
-        for bad in ["fd43::/127", "fd43::/200", "10.43.0.0", "x/16", "10.43.0.1/16", "10.0.0.0/31"] {
-            assert!(bad.parse::<Cidr>().is_err(), "{bad}");
         }
     }
 }

@@ -4,8 +4,8 @@
 use crate::auth::authenticate::user_of_certificate;
 use crate::auth::user::{SERVERS, UserInfo};
 use crate::budget::Connection;
+use crate::gate::Pass;
 use crate::gate::PeerSource;
-use crate::gate::{Counted, Pass};
 use crate::server::{ApiServer, PeerCertificate};
 use crate::under_way::UnderWay;
 use axum::body::Body;
@@ -13,6 +13,7 @@ use http::Request;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use skiff_daemon::limiter::Limited;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -110,7 +111,7 @@ impl ApiServer {
         let Some(acceptor) = acceptor else {
             // Nobody can show a certificate, so no place is kept for those who do.
             if pass.shaken(true) {
-                self.connection(Counted::new(stream, pass), source, None, address, shutdown).await;
+                self.connection(Limited::new(stream, pass), source, None, address, shutdown).await;
             }
             return;
         };
@@ -119,7 +120,7 @@ impl ApiServer {
                 let peer = stream.get_ref().1.peer_certificates().and_then(|c| c.first());
                 let peer = peer.map(|c| PeerCertificate { der: c.to_vec() });
                 if pass.shaken(peer.is_some()) {
-                    self.connection(Counted::new(stream, pass), source, peer, address, shutdown).await;
+                    self.connection(Limited::new(stream, pass), source, peer, address, shutdown).await;
                 }
             }
             Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake failed"),

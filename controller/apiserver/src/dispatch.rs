@@ -94,9 +94,9 @@ async fn answer_any(state: &Arc<State>, call: &mut Call) -> Result<Answer, Statu
     if call.kind.group == "admissionregistration.k8s.io" && !matches!(call.info.verb.as_str(), "get" | "list" | "watch")
     {
         // Who hears that a webhook is configured can count on it. Where that takes too long, it is configured all the same.
-        let _ = state.webhooks.reach_local(&state.store).await;
+        let _ = state.admission.webhooks.reach_local(&state.store).await;
     }
-    state.policies.take_effect(&state.store, call).await?;
+    state.admission.policies.take_effect(&state.store, call).await?;
     let is_deletion = matches!(call.info.verb.as_str(), "delete" | "deletecollection");
     match as_asked(state, answer).await {
         // What was deleted is deleted, whether or not somebody can say how it looked in this version.
@@ -112,13 +112,13 @@ async fn answer_any(state: &Arc<State>, call: &mut Call) -> Result<Answer, Statu
 async fn as_asked(state: &State, answer: Answer) -> Result<Answer, Status> {
     Ok(match answer {
         Answer::Object { code, kind, object } => {
-            let object = convert::one(state, &kind, object).await?;
+            let object = convert::one(&state.converter, &kind, object).await?;
             Answer::Object { code, kind, object }
         }
         // Of the others each object is brought into another form when it is written.
         Answer::List(list) if list.kind.rules.conversion().is_some() => {
             let mut list = list.open()?;
-            list.items = convert::to_kind(state, &list.kind, list.items).await?;
+            list.items = convert::to_kind(&state.converter, &list.kind, list.items).await?;
             Answer::List(list.into())
         }
         other => other,

@@ -1,7 +1,8 @@
 //! Which families of addresses a Service has: by what it asks for, what it had, and what the cluster has. Source: Kubernetes documentation, "IPv4/IPv6 dual-stack".
 
 use crate::call::Call;
-use crate::config::{Cidr, Config, family};
+use crate::config::Config;
+use crate::service_cidr::{ServiceCidr, family};
 use serde_json::{Value, json};
 use skiff_api::meta;
 use skiff_api::status::Status;
@@ -15,10 +16,11 @@ const REQUIRE: &str = "RequireDualStack";
 /// # Errors
 /// 422: the Service asks for what the cluster has not, or contradicts itself.
 pub fn settle(config: &Config, call: &mut Call, new: &mut Value, old: Option<&Value>) -> Result<(), Status> {
-    let cluster = || config.service_cidrs().iter().map(Cidr::family).collect::<Vec<_>>();
+    let cluster = || config.service_cidrs().iter().map(ServiceCidr::family).collect::<Vec<_>>();
     if call.kind.is("networking.k8s.io", "ServiceCIDR") && old.is_none() {
-        let ranges =
-            meta::list_at(new, &["spec", "cidrs"]).iter().filter_map(|range| range.as_str()?.parse::<Cidr>().ok());
+        let ranges = meta::list_at(new, &["spec", "cidrs"])
+            .iter()
+            .filter_map(|range| range.as_str()?.parse::<ServiceCidr>().ok());
         for absent in ranges.map(|range| range.family()).filter(|family| !cluster().contains(family)) {
             call.warn(format!(
                 "spec.cidrs: the cluster has no {absent} (--service-cidr), so that no Service gets such an address"

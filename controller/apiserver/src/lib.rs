@@ -21,6 +21,7 @@
 //! [`Client`] is the same API from inside the process. What is an object's own (defaults, validation, patches, tables) is in
 //! `skiff_api`; this crate brings it together with users, versions and the store.
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 #![allow(
     clippy::result_large_err,
     reason = "a Status is made once for a refused request; boxing it would only clutter"
@@ -39,6 +40,7 @@ mod call;
 mod client;
 mod config;
 mod connection;
+mod context;
 mod custom;
 mod decode;
 mod dispatch;
@@ -59,6 +61,7 @@ mod reach;
 mod received;
 mod relay;
 mod server;
+mod service_cidr;
 mod service_ranges;
 mod settings;
 mod state;
@@ -68,7 +71,7 @@ mod sub;
 mod under_way;
 mod verbs;
 
-pub use admission::{AdmissionOptions, NODE_KEY_HASH};
+pub use admission::AdmissionOptions;
 pub use aggregate::FRONT_PROXY_KEY;
 pub use audit::{AuditOptions, Rotation};
 pub use auth::jwt::TokenSigner;
@@ -78,14 +81,14 @@ pub use auth::webhooks::AuthorizerOptions;
 pub use beside::{Beside, May, Right, Service};
 pub use bounds::Bounds;
 pub use client::{Client, Event, Listed, PatchType, Select, next_event};
-pub use config::{CertificateCheck, Cidr, Config, FurtherMetrics, OwnPaths, UsageSource};
+pub use config::{CertificateCheck, Config, FurtherMetrics, OwnPaths, UsageSource};
 pub use endpoints::version;
 pub use gate::PeerSource;
-pub use http::yaml::write as write_yaml;
 pub use kinds::Kinds;
 pub use node::NodeConnector;
 pub use outside::{Clock, Entropy, Outside};
 pub use server::{ApiServer, GrpcService, PeerCertificate};
+pub use service_cidr::ServiceCidr;
 pub use storage::objects::{Following, Objects, Sealing};
 pub use storage::refusal::store_status;
 pub use verbs::deletion::DeleteOptions;

@@ -5,29 +5,34 @@ mod webhooks;
 pub use webhooks::{Admission, Webhooks};
 
 use crate::http::request::RequestInfo;
+use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram};
 use skiff_api::kinds::Registry;
-use std::collections::BTreeMap;
-use std::fmt::Write;
-use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use skiff_daemon::metrics::Labels;
 use std::time::Duration;
 
 /// Upper bounds of the latency buckets, in seconds.
 const BUCKETS: [f64; 9] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.1, 0.5, 1.0, 5.0];
 
-#[derive(Default)]
 pub struct Metrics {
-    requests: Mutex<BTreeMap<Key, Series>>,
-    inflight: AtomicI64,
-    watches: AtomicI64,
+    registry: prometheus_client::registry::Registry,
+    requests: Family<Labels, Counter>,
+    durations: Family<Labels, Histogram>,
+    inflight: Gauge,
+    watches: Counter,
     pub webhooks: Webhooks,
 }
 
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Key {
-    verb: String,
-    resource: String,
-    code: u16,
+impl Default for Metrics {
+    fn default() -> Metrics {
+        let mut registry = prometheus_client::registry::Registry::with_prefix("apiserver");
+        let (requests, inflight, watches): (Family<_, _>, Gauge, Counter) = Default::default();
+        let durations: Family<_, _> = Family::new_with_constructor(|| Histogram::new(BUCKETS));
+        registry.register("request", "Requests by verb, resource and status", requests.clone());
+        registry.register("request_duration_seconds", "Time until the response headers", durations.clone());
+        registry.register("current_inflight_requests", "Requests in flight", inflight.clone());
+        registry.register("watches", "Watches started", watches.clone());
+        Metrics { webhooks: Webhooks::register(&mut registry), registry, requests, durations, inflight, watches }
+    }
 }
 
 /// Verbs that are counted under their own name.
@@ -62,77 +67,43 @@ pub fn labels(kinds: &Registry, info: &RequestInfo) -> (&'static str, String) {
     (verb, resource)
 }
 
-#[derive(Clone, Copy, Default)]
-struct Series {
-    count: u64,
-    seconds: f64,
-    buckets: [u64; BUCKETS.len()],
-}
-
 impl Metrics {
     pub fn begin(&self) {
-        self.inflight.fetch_add(1, Ordering::Relaxed);
+        self.inflight.inc();
     }
 
     pub fn end(&self, verb: &str, resource: &str, code: u16, took: Duration) {
-        self.inflight.fetch_sub(1, Ordering::Relaxed);
+        self.inflight.dec();
         // Clients can make up HTTP methods.
         let verb = if VERBS.contains(&verb) { verb } else { "other" };
-        let key = Key { verb: verb.to_ascii_uppercase(), resource: resource.into(), code };
-        let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
-        let series = requests.entry(key).or_default();
-        series.count += 1;
-        let seconds = took.as_secs_f64();
-        series.seconds += seconds;
-        for (bucket, bound) in series.buckets.iter_mut().zip(BUCKETS) {
-            *bucket += u64::from(seconds <= bound);
-        }
+        let labels =
+            vec![("verb", verb.to_ascii_uppercase()), ("resource", resource.into()), ("code", code.to_string())];
+        self.requests.get_or_create(&labels).inc();
+        self.durations.get_or_create(&labels).observe(took.as_secs_f64());
     }
 
     pub fn watch_began(&self) {
-        self.watches.fetch_add(1, Ordering::Relaxed);
+        self.watches.inc();
     }
 
     pub fn render(&self) -> String {
-        let mut out = String::new();
-        let requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        out.push_str("# HELP apiserver_request_total Requests by verb, resource and status.\n# TYPE apiserver_request_total counter\n");
-        for (key, series) in &requests {
-            let Key { verb, resource, code } = key;
-            let _ = writeln!(
-                out,
-                "apiserver_request_total{{verb=\"{verb}\",resource=\"{resource}\",code=\"{code}\"}} {}",
-                series.count
-            );
-        }
-        out.push_str("# HELP apiserver_request_duration_seconds Time to the answer's head.\n# TYPE apiserver_request_duration_seconds histogram\n");
-        for (Key { verb, resource, code }, series) in &requests {
-            let labels = format!("verb=\"{verb}\",resource=\"{resource}\",code=\"{code}\"");
-            for (bucket, bound) in series.buckets.iter().zip(BUCKETS) {
-                let _ = writeln!(out, "apiserver_request_duration_seconds_bucket{{{labels},le=\"{bound}\"}} {bucket}");
-            }
-            let _ = writeln!(out, "apiserver_request_duration_seconds_bucket{{{labels},le=\"+Inf\"}} {}", series.count);
-            let _ = writeln!(out, "apiserver_request_duration_seconds_sum{{{labels}}} {}", series.seconds);
-            let _ = writeln!(out, "apiserver_request_duration_seconds_count{{{labels}}} {}", series.count);
-        }
-        let _ = writeln!(
-            out,
-            "# TYPE apiserver_current_inflight_requests gauge\napiserver_current_inflight_requests {}",
-            self.inflight.load(Ordering::Relaxed)
-        );
-        let _ = writeln!(
-            out,
-            "# TYPE apiserver_watches_total counter\napiserver_watches_total {}",
-            self.watches.load(Ordering::Relaxed)
-        );
-        self.webhooks.render(&mut out);
-        out
+        // Two of upstream's counters end in `_count`, without the `_total` that the library appends.
+        skiff_daemon::metrics::render(&self.registry).replace("_count_total", "_count")
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The verb of each series of the request counter.
+    fn counted_verbs(metrics: &Metrics) -> Vec<String> {
+        let verb =
+            |line: &str| Some(line.strip_prefix("apiserver_request_total{verb=\"")?.split('"').next()?.to_owned());
+        let mut verbs: Vec<_> = metrics.render().lines().filter_map(verb).collect();
+        verbs.sort();
+        verbs
+    }
     use crate::http::request::Query;
 
     #[test]
@@ -141,7 +112,7 @@ mod tests {
         for verb in ["get", "made-up", "another"] {
             metrics.end(verb, "", 401, Duration::ZERO);
         }
-        let verbs: Vec<_> = metrics.requests.lock().unwrap().keys().map(|key| key.verb.clone()).collect();
+        let verbs = counted_verbs(&metrics);
         assert_eq!(verbs, ["GET", "OTHER"]);
     }
 
@@ -164,6 +135,6 @@ mod tests {
             let (verb, resource) = labels(skiff_api::kinds::builtin(), &info);
             metrics.end(verb, &resource, 403, Duration::ZERO);
         }
-        assert_eq!(metrics.requests.lock().unwrap().len(), 1);
+        assert_eq!(counted_verbs(&metrics).len(), 1);
     }
 }

@@ -1,27 +1,27 @@
 //! The API server as a whole: made from a store, served on a listener, used from inside.
 
-use crate::admission::policy::{self, Policies};
-use crate::admission::{self, Optional, Webhooks};
-use crate::aggregate::{self, ApiServices, Documents, FRONT_PROXY, FrontProxy};
+use crate::admission::AdmissionChain;
+use crate::admission::policy::{self};
+use crate::admission::{self};
+use crate::aggregate::Aggregator;
+use crate::aggregate::{self, FRONT_PROXY};
 use crate::answer::Answer;
 use crate::audit::Audit;
+use crate::auth::authenticate::Authenticator;
 use crate::auth::authenticate::authenticate;
+use crate::auth::authorize::AuthorizerChain;
 use crate::auth::impersonate::impersonate;
-use crate::auth::oidc::{Issuers, Trusted};
-use crate::auth::pod_graph::PodGraphCache;
-use crate::auth::policy::PolicyCache;
 use crate::auth::rbac::Attributes;
 use crate::auth::remote;
-use crate::auth::token_file::TokenFile;
 use crate::auth::user::UserInfo;
-use crate::auth::webhooks::Authorizers;
-use crate::auth::webhooks::TokenWebhook;
 use crate::auth::{authorize, bootstrap};
 use crate::bounds::Bounds;
 use crate::budget::{self, Budget, Connection};
 use crate::call::{Body as CallBody, Call};
 use crate::client::Client;
 use crate::config::Config;
+use crate::context::Context;
+use crate::custom::convert::Converter;
 use crate::custom::{self, Definitions};
 use crate::dispatch::{self, Asked};
 use crate::endpoints;
@@ -33,7 +33,7 @@ use crate::http::request::{Query, RequestInfo};
 use crate::http::respond;
 use crate::kinds::Kinds;
 use crate::kubernetes;
-use crate::metrics::{self, Metrics};
+use crate::metrics::{self};
 use crate::node::NodeConnector;
 use crate::notices::Notices;
 use crate::outside::Outside;
@@ -83,61 +83,35 @@ impl ApiServer {
     /// Makes the server and starts what keeps it current. The default namespaces and roles are made in the background;
     /// `/readyz` says when they are there.
     pub fn new(config: Config, store: impl Into<Objects>, nodes: Arc<dyn NodeConnector>) -> anyhow::Result<Self> {
-        let store = store.into();
-        let token_file = config.token_file.as_deref().map(TokenFile::load).transpose()?.unwrap_or_default();
-        let trusted = Trusted::load(&config)?;
-        let authorizers = Authorizers::load(&config.authorizers)?;
-        let token_webhook = TokenWebhook::load(&config.sign_in)?;
-        let optional = Optional::load(&config.admission)?;
-        let (audit, delivery) = config.audit.as_ref().map(Audit::start).transpose()?.unzip();
-        let policy = PolicyCache::default();
-        tokio::spawn(policy.clone().follow(store.clone()));
-        let pods = PodGraphCache::default();
-        tokio::spawn(pods.clone().follow(store.clone()));
+        let context = Arc::new(Context { config, store: store.into() });
+        let Context { config, store } = &*context;
         let selected = SelectorCache::default();
-        tokio::spawn(selected.clone().follow(store.clone()));
-        let definitions = Definitions::default();
-        tokio::spawn(definitions.clone().follow(store.clone()));
-        let webhooks = Webhooks::default();
-        tokio::spawn(webhooks.clone().follow(store.clone()));
-        let services = ApiServices::default();
-        tokio::spawn(services.clone().follow(store.clone()));
-        let policies = Policies::default();
-        tokio::spawn(policies.clone().follow(store.clone()));
-        let fairness = Fairness::new(config.bounds.requests);
-        tokio::spawn(fairness.clone().follow(store.clone()));
-        let service_ranges = ServiceRanges::default();
-        tokio::spawn(service_ranges.clone().follow(store.clone()));
         let reach = Reach::new(store.clone(), selected.clone(), config.outside.clone(), nodes);
+        let converter = Converter { context: context.clone(), reach: reach.clone(), metrics: Arc::default() };
+        let authorizer = Arc::new(AuthorizerChain::start(context.clone(), reach.clone())?);
+        let (audit, delivery) = config.audit.as_ref().map(Audit::start).transpose()?.unzip();
         let state = Arc::new(State {
-            optional,
-            fairness,
-            service_ranges,
-            services,
-            documents: Documents::default(),
-            front_proxy: FrontProxy::default(),
-            definitions,
-            policies,
+            authenticator: Authenticator::start(context.clone(), reach.clone())?,
+            admission: AdmissionChain::start(converter.clone(), authorizer.clone())?,
+            aggregator: Arc::new(Aggregator::start(context.clone(), reach.clone())),
+            fairness: Fairness::new(config.bounds.requests),
             budget: Budget::new(&config.bounds),
-            config,
-            store,
+            definitions: Definitions::default(),
+            service_ranges: ServiceRanges::default(),
             openapi: endpoints::Hashes::default(),
-            policy,
-            pods,
-            selected,
-            webhooks,
             reach: reach.clone(),
-            token_file,
-            last_modes: Default::default(),
-            authorizers,
-            issuers: Issuers::default(),
-            token_webhook,
-            audit,
-            metrics: Metrics::default(),
-            answers: Default::default(),
+            metrics: converter.metrics.clone(),
             ready: false.into(),
+            context: context.clone(),
+            authorizer,
+            converter,
+            selected,
+            audit,
         });
-        state.issuers.keep(&state.config, trusted);
+        tokio::spawn(state.selected.clone().follow(store.clone()));
+        tokio::spawn(state.definitions.clone().follow(store.clone()));
+        tokio::spawn(state.fairness.clone().follow(store.clone()));
+        tokio::spawn(state.service_ranges.clone().follow(store.clone()));
         delivery.flatten().into_iter().for_each(|delivery| drop(tokio::spawn(delivery.run(reach.clone()))));
         let server = ApiServer { state, grpc: None };
         server.keep_objects();
@@ -150,15 +124,15 @@ impl ApiServer {
         tokio::spawn(prepare(self.clone()));
         let client = self.client(bootstrap::user()).with_manager("kube-apiserver");
         tokio::spawn(custom::keep(client.clone(), state.definitions.clone()));
-        tokio::spawn(aggregate::keep_documents(state.clone()));
+        tokio::spawn(aggregate::keep_documents(state.aggregator.clone()));
         if let Some(trust) = &state.config.trust {
-            tokio::spawn(state.front_proxy.clone().introduce(state.store.clone(), trust.clone()));
+            tokio::spawn(state.aggregator.front_proxy.clone().introduce(state.store.clone(), trust.clone()));
         }
         tokio::spawn(fairness::keep(client.clone(), state.fairness.clone()));
         tokio::spawn(service_ranges::keep(client.clone(), state.service_ranges.clone()));
         tokio::spawn(aggregate::keep(client));
         let client = self.client(bootstrap::user()).with_manager("kube-controller-manager");
-        tokio::spawn(policy::keep(client, state.policies.clone()));
+        tokio::spawn(policy::keep(client, state.admission.policies.clone()));
     }
 
     /// Requests with a gRPC content type go to `grpc`; the certificate's user is in the extensions as
@@ -185,12 +159,12 @@ impl ApiServer {
     /// Asks others what autoscalers need to know; from then on [`ApiServer::usage`] has the answers.
     pub async fn ask(&self, questions: BTreeSet<Question>) {
         let client = self.client(UserInfo::service_account("kube-system", "horizontal-pod-autoscaler", ""));
-        aggregate::ask_all(&self.state, &client, questions).await;
+        aggregate::ask_all(&self.state.aggregator, &client, questions).await;
     }
 
     /// Forgets all answers: who begins to lead asks anew.
     pub fn forget_answers(&self) {
-        self.state.answers.write().unwrap_or_else(PoisonError::into_inner).clear();
+        self.state.aggregator.answers.write().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
     /// The time and the chance that this server goes by; who acts for it goes by them, too.
@@ -308,7 +282,7 @@ impl ApiServer {
             (None, Err(refused)) => Err(refused),
             // Who it is comes first: strangers do not learn which paths there are.
             (Some(status), _) => {
-                let known = authenticate(&self.state, request.headers(), certificate, "").await;
+                let known = authenticate(&self.state.authenticator, request.headers(), certificate, "").await;
                 Err(known.err().unwrap_or(status))
             }
         };
@@ -390,7 +364,7 @@ impl ApiServer {
         };
         match remote::read(headers).filter(|_| shown.is_some_and(is_proxy)) {
             Some(told) => Ok(told),
-            None => authenticate(&self.state, headers, user, path).await,
+            None => authenticate(&self.state.authenticator, headers, user, path).await,
         }
     }
 
@@ -412,20 +386,20 @@ impl ApiServer {
         let user = self.who_asks(request.headers(), request.extensions().get(), certificate, &info.path).await?;
         told.known(&user).await;
         let wanted = Attributes::from(info);
-        let other = impersonate(state, &user, request.headers(), &wanted).await?;
+        let other = impersonate(&state.authorizer, &user, request.headers(), &wanted).await?;
         other.iter().for_each(|other| told.acts_as(other));
         let user = other.map_or(user, |other| other.user);
         told.classified(state.fairness.classify(&user, info));
-        let decision = authorize::decide(state, &user, &wanted).await?;
+        let decision = authorize::decide(&state.authorizer, &user, &wanted).await?;
         told.decided(&decision);
         authorize::enforce(decision, &user, &wanted)?;
         if info.verb != "watch" && !dispatch::is_connect(info) {
             query.check_timeout()?;
         }
-        if let Some(service) = aggregate::who(state, info).await? {
+        if let Some(service) = aggregate::who(&state.aggregator, info).await? {
             // It is let in like every other, and has no seat while the other server works, or is silent.
             drop(state.fairness.enter(&user, info).await?);
-            return Ok(aggregate::pass(state, &service, &user, request).await);
+            return Ok(aggregate::pass(&state.aggregator, &service, &user, request).await);
         }
         let (parts, body) = request.into_parts();
         if !info.is_resource {
@@ -433,7 +407,7 @@ impl ApiServer {
             // Whoever asks which kinds there are hears of what was defined before.
             if info.path.starts_with("/apis") || info.path.starts_with("/openapi") {
                 state.definitions.reach_local(&state.store).await?;
-                state.services.reach_local(&state.store).await?;
+                state.aggregator.services.reach_local(&state.store).await?;
             }
             let (path, method) = (&info.path, &info.verb);
             let asked = endpoints::Asked { path, method, query: &query, headers: &parts.headers, address };
@@ -507,7 +481,7 @@ async fn connect(state: &State, call: &mut Call, mut parts: Parts, body: Body) -
     if call.info.subresource != "proxy" {
         return sub::connect::handle(state, call, &mut parts).await;
     }
-    admission::connect(state, call).await?;
+    admission::connect(&state.admission, call).await?;
     sub::proxy::handle(state, call, Request::from_parts(parts, body)).await
 }
 
@@ -542,7 +516,7 @@ async fn prepare(server: ApiServer) {
     };
     let mut further = std::pin::pin!(until_made(further));
     let is_made = tokio::time::timeout(FURTHER_MAX, &mut further).await.is_ok();
-    let _ = server.state.policy.refresh(&server.state.store).await;
+    let _ = server.state.authorizer.policy.refresh(&server.state.store).await;
     server.state.ready.store(true, Ordering::Release);
     let rest = async {
         if !is_made {

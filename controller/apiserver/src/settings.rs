@@ -93,32 +93,3 @@ pub async fn follow(path: PathBuf, mut take: impl FnMut(&str) -> Result<(), Stri
         known = Some(text);
     }
 }
-
-/// A length of time as Go writes it: `1m30s`.
-///
-/// # Errors
-/// It is none, or a negative one.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    let read = text.parse::<jiff::SignedDuration>().map_err(|_| format!("{text:?} is no duration such as 1m30s"))?;
-    Duration::try_from(read).map_err(|_| format!("{text:?} must not be negative"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn durations() {
-        let check = |text: &str, expect: Option<u64>| {
-            let found = duration(text).ok().map(|found| found.as_millis());
-            assert_eq!(found, expect.map(u128::from), "{text}");
-        };
-        check("5m0s", Some(300_000));
-        check("1.5s", Some(1500));
-        check("500ms", Some(500));
-        check("0s", Some(0));
-        check("-1s", None);
-        check("5", None);
-        check("soon", None);
-    }
-}

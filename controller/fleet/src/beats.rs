@@ -4,6 +4,8 @@
 //! never sooner than [`Detector::silence_min`]. A new leader, and a server that was itself stopped for a while, count silence only from when
 //! they (again) listened.
 
+use skiff_daemon::metrics::{self, labels};
+
 use skiff_api::bug;
 use skiff_api::fencing::{LAPSED_MS, LEASE_MS};
 use std::collections::{BTreeMap, VecDeque};
@@ -202,22 +204,14 @@ impl Beats {
     /// What is known of each node, in the Prometheus text format.
     pub fn metrics(&self, now: Instant) -> String {
         let nodes = self.nodes();
-        let mut out = String::new();
-        let mut family = |name: &str, help: &str, value: &dyn Fn(&Node) -> String| {
-            out.push_str(&format!("# HELP {name} {help}\n# TYPE {name} gauge\n"));
-            for (node, known) in nodes.iter() {
-                out.push_str(&format!("{name}{{node=\"{node}\"}} {}\n", value(known)));
-            }
+        let family = |name: &str, help: &str, value: &dyn Fn(&Node) -> f64| {
+            metrics::family(name, help, nodes.iter().map(|(node, known)| (labels(&[("node", node)]), value(known))))
         };
-        family(
-            "skiff_node_applied_revision",
-            "The newest revision that concerned a node and that its service rules and names reflect.",
-            &|n| n.applied.to_string(),
-        );
-        family("skiff_node_silence_seconds", "The time since a node's last heartbeat.", &|n| {
-            format!("{:.3}", now.duration_since(n.last).as_secs_f64())
-        });
-        out
+        let help = "Latest revision that a node's Service rules and DNS reflect.";
+        family("skiff_node_applied_revision", help, &|node| node.applied as f64)
+            + &family("skiff_node_silence_seconds", "Time since a node's last heartbeat.", &|node| {
+                now.duration_since(node.last).as_millis() as f64 / 1e3
+            })
     }
 
     /// Forgets a node that left the cluster.

@@ -8,6 +8,8 @@
 //!
 //! Agents send heartbeats and take calls from every server, so that whichever leads has heard them all along; the state stream is with one.
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
 pub mod beats;
 mod board;
 mod calls;

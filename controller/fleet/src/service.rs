@@ -139,7 +139,7 @@ impl Fleet for FleetService {
     async fn witnesses(&self, request: Request<pb::NodeNames>) -> Result<Response<pb::NodeNames>, Status> {
         node_of(&request)?;
         let (mut asked, view) = (request.into_inner(), self.sessions.view.read());
-        asked.names.truncate(ways::SAMPLE);
+        asked.names.truncate(skiff_types::keys::PEER_SAMPLE);
         asked
             .names
             .retain(|name| view.nodes.get(&skiff_view::Key::new("", name)).is_some_and(|node| ways::is_witness(node)));

@@ -1,22 +1,15 @@
 //! What nodes learn of each other for the sake of the ways between them. They are not told each other's conditions, and may not read them: one that gets no answers asks.
 
 use k8s_openapi::api::core::v1::Node;
+use skiff_types::keys::{NETWORK_CONDITION, PEERS_REACHABLE};
 
-/// The annotation by which a node publishes its key for WireGuard.
-pub const WIREGUARD_KEY: &str = "skiff.dev/wireguard-key";
 /// Every node is told it: one that is longer is none.
 pub(crate) const WIREGUARD_KEY_BYTES: usize = 128;
-/// The condition in which a node says what its probes found, and its reason when they pass.
-pub const CONDITION: &str = "NetworkUnavailable";
-pub const PEERS_ANSWER: &str = "PeersAnswer";
-/// So many peers are tried, and asked about, at a time.
-pub const SAMPLE: usize = 8;
-
 /// Whether a node's silence says something about who asked it.
 pub(crate) fn is_witness(node: &Node) -> bool {
     let all = || node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     all().any(|one| one.type_ == "Ready" && one.status == "True")
-        && all().any(|one| one.type_ == CONDITION && one.reason.as_deref() == Some(PEERS_ANSWER))
+        && all().any(|one| one.type_ == NETWORK_CONDITION && one.reason.as_deref() == Some(PEERS_REACHABLE))
 }
 
 #[cfg(test)]
@@ -27,15 +20,14 @@ mod tests {
     #[test]
     fn a_node_that_is_lost_or_reaches_nobody_is_no_witness() {
         let check = |ready: &str, reason: &str, expect: bool| {
-            let conditions =
-                json!([{"type": "Ready", "status": ready}, {"type": CONDITION, "status": "False", "reason": reason}]);
+            let conditions = json!([{"type": "Ready", "status": ready}, {"type": NETWORK_CONDITION, "status": "False", "reason": reason}]);
             assert_eq!(
                 is_witness(&serde_json::from_value(json!({"status": {"conditions": conditions}})).unwrap()),
                 expect
             );
         };
-        check("True", PEERS_ANSWER, true);
-        check("Unknown", PEERS_ANSWER, false);
+        check("True", PEERS_REACHABLE, true);
+        check("Unknown", PEERS_REACHABLE, false);
         check("True", "Undecided", false);
     }
 }

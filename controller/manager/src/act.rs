@@ -2,7 +2,6 @@
 
 use crate::events::record_once;
 use crate::runner::Outcome;
-use crate::supervise;
 use crate::term::Leading;
 use base64::Engine as _;
 use futures_util::future::join_all;
@@ -11,6 +10,7 @@ use skiff_api::Kind;
 use skiff_api::patch::merge_patch;
 use skiff_api::status::Status;
 use skiff_apiserver::{Client, DeleteOptions, PatchType, feed};
+use skiff_daemon::supervise;
 use skiff_reconcile::{Action, Context, Controller, EventNote, account};
 use skiff_view::{Identity, Key, Resource};
 use std::sync::Arc;

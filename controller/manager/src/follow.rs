@@ -1,9 +1,9 @@
 //! The process's one view, made from the API server's feed. It is followed on every server, whoever leads: nodes are told from it, too.
 
-use crate::supervise;
 use futures_util::stream;
 use skiff_apiserver::Objects;
 use skiff_apiserver::feed::Feed;
+use skiff_daemon::supervise;
 use skiff_view::{Changes, SharedView};
 use std::sync::Arc;
 use tokio::sync::broadcast;

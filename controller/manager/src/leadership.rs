@@ -2,12 +2,12 @@
 //! way is refused by the store.
 
 use crate::figures;
-use crate::supervise;
 use crate::task;
 use crate::term::Leading;
 use serde_json::json;
 use skiff_api::kinds;
 use skiff_apiserver::{ApiServer, PatchType, UserInfo};
+use skiff_daemon::supervise;
 use skiff_reconcile::{CONTROLLERS, Liveness, Reached, Settings};
 use skiff_view::{Changes, SharedView};
 use std::sync::Arc;

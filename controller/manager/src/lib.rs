@@ -20,6 +20,7 @@
 //! | `figures` | what others are asked for autoscalers |
 //! | `counts`, `metrics` | how busy the controllers are |
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
 #![allow(clippy::result_large_err, reason = "a Status is the API's answer; it is made on failures only")]
 
 mod act;
@@ -31,7 +32,6 @@ pub mod leadership;
 mod metrics;
 mod queue;
 mod runner;
-pub mod supervise;
 mod task;
 mod term;
 mod worker;

@@ -2,8 +2,8 @@
 //! `skiff_controller_`.
 
 use crate::counts::{BOUNDS, Counts, Histogram};
+use skiff_daemon::metrics::{self, labels};
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::sync::Mutex;
 
 /// One controller, as it was when it last looked.
@@ -48,39 +48,27 @@ pub fn metrics() -> String {
 }
 
 fn text(all: &BTreeMap<&'static str, State>) -> String {
-    let mut text = String::new();
-    let mut plain = |name: &str, help: &str, kind: &str, of: fn(&State) -> u64| {
-        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
-        for (controller, state) in all {
-            let _ = writeln!(text, "{name}{{name=\"{controller}\"}} {}", of(state));
-        }
+    let plain = |name: &str, help: &str, of: fn(&State) -> u64| {
+        metrics::family(name, help, all.iter().map(|(name, state)| (labels(&[("name", name)]), of(state) as f64)))
     };
-    plain("workqueue_depth", "Keys that wait to be planned for.", "gauge", |s| s.ready as u64);
-    plain("workqueue_adds_total", "Keys that became ready.", "counter", |s| s.counts.adds);
-    plain("workqueue_retries_total", "Plans that failed.", "counter", |s| s.counts.retries);
-    plain("skiff_controller_plans_total", "Keys that were planned for.", "counter", |s| s.counts.plans);
-    plain("skiff_controller_writing_plans_total", "Plans that wrote something.", "counter", |s| s.counts.writing_plans);
-    plain("skiff_controller_acting", "Keys whose writes are under way.", "gauge", |s| s.acting as u64);
-    let mut times = |name: &str, help: &str, of: fn(&State) -> &Histogram| {
-        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} histogram");
-        for (controller, state) in all {
-            histogram(&mut text, name, controller, of(state));
-        }
+    let times = |name: &str, help: &str, of: fn(&State) -> &Histogram| {
+        let buckets = |histogram: &Histogram| metrics::Buckets {
+            sum: histogram.sum_seconds,
+            counts: BOUNDS.into_iter().chain([f64::MAX]).zip(histogram.buckets).collect(),
+        };
+        metrics::histogram(name, help, all.iter().map(|(name, state)| (labels(&[("name", name)]), buckets(of(state)))))
     };
-    times("workqueue_queue_duration_seconds", "From ready to planned for.", |s| &s.counts.queued);
-    times("workqueue_work_duration_seconds", "From planned for until the writes have ended.", |s| &s.counts.worked);
-    text
-}
-
-fn histogram(text: &mut String, name: &str, controller: &str, histogram: &Histogram) {
-    let mut count = 0;
-    let bounds = BOUNDS.iter().map(f64::to_string).chain(["+Inf".to_owned()]);
-    for (bound, bucket) in bounds.zip(histogram.buckets) {
-        count += bucket;
-        let _ = writeln!(text, "{name}_bucket{{name=\"{controller}\",le=\"{bound}\"}} {count}");
-    }
-    let _ = writeln!(text, "{name}_sum{{name=\"{controller}\"}} {}", histogram.sum_seconds);
-    let _ = writeln!(text, "{name}_count{{name=\"{controller}\"}} {count}");
+    [
+        plain("workqueue_depth", "Keys that wait to be reconciled.", |s| s.ready as u64),
+        plain("workqueue_adds_total", "Keys added to the queue.", |s| s.counts.adds),
+        plain("workqueue_retries_total", "Reconciliations that failed.", |s| s.counts.retries),
+        plain("skiff_controller_plans_total", "Reconciliations.", |s| s.counts.plans),
+        plain("skiff_controller_writing_plans_total", "Reconciliations that wrote.", |s| s.counts.writing_plans),
+        plain("skiff_controller_acting", "Keys with writes in flight.", |s| s.acting as u64),
+        times("workqueue_queue_duration_seconds", "Time that a key waits in the queue.", |s| &s.counts.queued),
+        times("workqueue_work_duration_seconds", "Time to reconcile a key, writes included.", |s| &s.counts.worked),
+    ]
+    .concat()
 }
 
 #[cfg(test)]

@@ -4,10 +4,10 @@
 use crate::act::{Writing, carry_out};
 use crate::counts::Counts;
 use crate::runner::{Outcome, Runner};
-use crate::supervise;
 use crate::term::Leading;
 use jiff::Timestamp;
 use skiff_api::bug;
+use skiff_daemon::supervise;
 use skiff_reconcile::{Action, Context, Controller, Plan};
 use skiff_view::{Changes, Key};
 

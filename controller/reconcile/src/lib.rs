@@ -33,6 +33,8 @@
 //! | `tokens` | removes join tokens whose time is over |
 //! | `credentials` | fills Secrets that are for the tokens of ServiceAccounts |
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
 mod account;
 mod accounts;
 mod action;

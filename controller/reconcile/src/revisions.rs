@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use skiff_api::selector::LabelSelector;
+use skiff_types::read::Decode as _;
 use skiff_view::{Key, Resource, View};
 use std::collections::BTreeSet;
 
@@ -39,7 +40,7 @@ impl Revision {
 
     /// The template; an empty one, where what stands there is none.
     pub fn template(&self) -> PodTemplateSpec {
-        serde_json::from_value(self.template.clone()).unwrap_or_default()
+        PodTemplateSpec::decode_exact(self.template.to_string().as_bytes()).unwrap_or_default()
     }
 }
 

@@ -25,6 +25,8 @@
 //! Rules come from the Kubernetes documentation: "Assigning Pods to Nodes", "Taints and Tolerations", "Pod Topology Spread Constraints", and the API
 //! reference. What claims of storage say is in [`storage`], which devices a pod gets in [`devices`]. No tokio, no clock, no files: time and randomness are parameters.
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
 mod amounts;
 mod changelog;
 mod choice;

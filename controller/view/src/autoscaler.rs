@@ -6,8 +6,11 @@ use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
+use skiff_types::read::Decode;
 
 pub(crate) struct AutoscalerJson(HorizontalPodAutoscaler);
+
+impl Decode for AutoscalerJson {}
 
 impl<'de> Deserialize<'de> for AutoscalerJson {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

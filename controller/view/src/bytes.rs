@@ -4,10 +4,9 @@ use crate::identity::Identity;
 use crate::metadata::{JustMetadata, Labels, Metadata};
 use crate::row::{Around, Row};
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
 use serde_json::Error;
 use serde_json::value::{RawValue, to_raw_value};
-use skiff_api::read::read;
+use skiff_types::read::Decode;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -33,11 +32,11 @@ impl<T> Packed<T> {
     }
 }
 
-impl<T: DeserializeOwned + Default> Packed<T> {
+impl<T: Decode + Default> Packed<T> {
     /// The whole object, but for who wrote which field of it.
     pub fn read(&self) -> T {
         // Its metadata was read of the same bytes: they are an object.
-        read(&self.json).unwrap_or_default()
+        T::decode(&self.json).unwrap_or_default()
     }
 }
 

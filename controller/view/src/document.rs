@@ -5,6 +5,7 @@ use crate::metadata::Metadata;
 use crate::row::{Around, Row};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Map, Value};
+use skiff_types::read::Decode;
 use std::sync::Arc;
 
 /// An object, but for who wrote which field.
@@ -22,7 +23,7 @@ impl Row for Document {
         if let Some(fields) = metadata.as_object_mut() {
             fields.shift_remove("managedFields");
         }
-        Metadata::from(&skiff_api::read::read::<ObjectMeta>(metadata.to_string().as_bytes()).unwrap_or_default())
+        Metadata::from(&ObjectMeta::decode(metadata.to_string().as_bytes()).unwrap_or_default())
     }
 
     fn new(json: Self::Json, _: Metadata, around: Around<'_>) -> Document {

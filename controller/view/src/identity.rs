@@ -4,7 +4,7 @@ use crate::metadata::{JustMetadata, Metadata};
 use crate::owner::Owner;
 use crate::shared_parts::SharedParts;
 use skiff_api::object::{Key, Resource};
-use skiff_api::read::read;
+use skiff_types::read::Decode;
 use std::sync::Arc;
 
 /// What garbage collection and namespace deletion need to know of any object, whatever its kind.
@@ -41,7 +41,7 @@ impl Identity {
     /// # Errors
     /// Bytes that are no object.
     pub(crate) fn read(place: &Place, json: &[u8], shared: &SharedParts) -> Result<Identity, serde_json::Error> {
-        Ok(Identity::of(place, &mut read::<JustMetadata>(json)?.metadata, shared))
+        Ok(Identity::of(place, &mut JustMetadata::decode(json)?.metadata, shared))
     }
 
     /// What is known of an object that nobody can read: that it is there.

@@ -22,6 +22,8 @@
 //! | `news` | what a change touched |
 //! | `shared`, `follow` | the process's one view, and the task that takes changes in |
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
 mod autoscaler;
 mod bytes;
 pub mod claims;

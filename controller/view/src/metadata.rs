@@ -5,6 +5,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Deserializer};
 use skiff_api::meta::parse_time;
+use skiff_types::read::Decode;
 use std::collections::BTreeMap;
 
 /// Labels, or annotations.
@@ -34,6 +35,8 @@ pub(crate) struct Metadata {
 pub(crate) struct JustMetadata {
     pub metadata: Metadata,
 }
+
+impl Decode for JustMetadata {}
 
 /// A time; one that cannot be read is absent.
 pub(crate) fn time<'de, D: Deserializer<'de>>(decoder: D) -> Result<Option<Timestamp>, D::Error> {

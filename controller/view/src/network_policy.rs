@@ -7,6 +7,7 @@ use k8s_openapi::api::networking::v1;
 use serde::Deserialize;
 use serde_json::Value;
 use skiff_api::network_policy::NetworkPolicy as Meaning;
+use skiff_types::read::Decode;
 
 /// A NetworkPolicy as its bytes.
 #[derive(Clone, Debug)]
@@ -21,6 +22,8 @@ pub(crate) struct PolicyJson {
     metadata: Metadata,
     spec: Value,
 }
+
+impl Decode for PolicyJson {}
 
 impl Row for NetworkPolicy {
     type Json = PolicyJson;

@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
 use serde::Deserialize;
 use skiff_api::fencing::{FAILOVER, LEASE, LEASED, SPARE_FOR};
 use skiff_api::quantity::Quantity;
+use skiff_types::read::Decode;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -102,6 +103,8 @@ pub(crate) struct PodJson {
     spec: PodSpec,
     status: Status,
 }
+
+impl Decode for PodJson {}
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]

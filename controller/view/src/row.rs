@@ -3,13 +3,13 @@
 use crate::identity::Identity;
 use crate::metadata::Metadata;
 use crate::shared_parts::SharedParts;
-use serde::de::DeserializeOwned;
+use skiff_types::read::Decode;
 use std::sync::Arc;
 
 /// What a table keeps of an object.
 pub(crate) trait Row: Sized {
     /// What is read of its JSON.
-    type Json: DeserializeOwned;
+    type Json: Decode;
 
     /// Its metadata, of which the identity is made.
     fn metadata(json: &mut Self::Json) -> Metadata;

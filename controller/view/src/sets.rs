@@ -7,6 +7,7 @@ use k8s_openapi::api::apps::v1;
 use serde::Deserialize;
 use serde_json::Value;
 use skiff_api::selector::LabelSelector;
+use skiff_types::read::Decode;
 
 /// A ReplicaSet as its bytes.
 #[derive(Clone, Debug)]
@@ -24,6 +25,8 @@ pub(crate) struct SetJson {
     metadata: Metadata,
     spec: Spec,
 }
+
+impl Decode for SetJson {}
 
 #[derive(Default, Deserialize)]
 #[serde(default)]

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use serde::Deserialize;
 use skiff_api::meta::parse_time;
+use skiff_types::read::Decode;
 use std::sync::Arc;
 
 /// A ConfigMap, of which only the authority is read that each namespace has in `kube-root-ca.crt`.
@@ -69,6 +70,8 @@ pub(crate) struct ConfigMapJson {
     data: Data<String>,
 }
 
+impl Decode for ConfigMapJson {}
+
 /// The entries that are read, of those that may be there.
 #[derive(Default, Deserialize)]
 #[serde(default, bound(deserialize = "T: Default + Deserialize<'de>"))]
@@ -104,6 +107,8 @@ pub(crate) struct SecretJson {
     kind: String,
     data: Data<ByteString>,
 }
+
+impl Decode for SecretJson {}
 
 impl Row for Secret {
     type Json = SecretJson;
@@ -141,6 +146,8 @@ pub(crate) struct EventJson {
     #[serde(deserialize_with = "time")]
     last_timestamp: Option<Timestamp>,
 }
+
+impl Decode for EventJson {}
 
 impl Row for Event {
     type Json = EventJson;

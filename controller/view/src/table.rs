@@ -5,7 +5,7 @@ use crate::row::{Around, Row};
 use crate::shared_parts::SharedParts;
 use imbl::OrdMap;
 use skiff_api::object::Key;
-use skiff_api::read::read;
+use skiff_types::read::Decode;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -72,7 +72,7 @@ pub(crate) trait Take {
 
 impl<T: Row> Take for Table<T> {
     fn put(&mut self, place: &Place, json: &[u8], shared: &SharedParts) -> Result<Arc<Identity>, serde_json::Error> {
-        let mut object = read::<T::Json>(json)?;
+        let mut object = T::Json::decode(json)?;
         let mut metadata = T::metadata(&mut object);
         let identity = Arc::new(Identity::of(place, &mut metadata, shared));
         let row = T::new(object, metadata, Around { identity: identity.clone(), bytes: json, shared });

@@ -79,7 +79,7 @@ async fn keep(mut response: Response, path: &Path) -> std::result::Result<String
         }
         file.write_all(&piece).and_then(|()| hasher.write_all(&piece)).map_err(|error| error.to_string())?;
     }
-    let digits: String = hasher.0.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits: String = hex::encode(hasher.0.finalize());
     Ok(format!("sha256:{digits}"))
 }
 

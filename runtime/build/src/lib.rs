@@ -10,6 +10,8 @@
 //!
 //! Deliberately absent: emulation of other platforms, and advice on style.
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
 mod archive;
 mod arguments;
 mod attributes;

@@ -11,6 +11,8 @@
 //! Who asks is known elsewhere, and so is where names are kept ([`Names`]). What belongs to a repository is what its names lead to, and what was
 //! sent there a while ago ([`Held`]): a digest alone opens nothing.
 
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
 mod answer;
 mod held;
 mod lists;

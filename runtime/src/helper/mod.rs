@@ -15,6 +15,7 @@ mod init;
 mod lease;
 mod logs;
 mod mounts;
+mod record;
 mod sandbox;
 mod seccomp;
 mod server;
@@ -28,21 +29,17 @@ use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
-use serde::{Deserialize, Serialize};
 
-use crate::cgroup::Cgroup;
 use crate::error::{Context, Result, on};
 use crate::spec::PodSpec;
 use crate::{sys, sysctl};
+pub use record::{HelperConfig, HelperRecord, RECORD_FILE, SHM_DIR};
 
 /// The name under which the binary is a helper.
 pub const PROGRAM: &str = "skiff-pod";
 /// The pod's specification and places, written before the helper starts.
 pub const CONFIG_FILE: &str = "pod.json";
-/// The helper's identity, written by itself.
-pub const RECORD_FILE: &str = "helper.json";
-/// The pod's `/dev/shm`, mounted in the helper's namespace only.
-pub const SHM_DIR: &str = "shm";
+
 /// Soft and hard `RLIMIT_NOFILE` of containers: the kernel's default for `fs.nr_open`.
 const OPEN_FILES_MAX: u64 = 1 << 20;
 
@@ -51,43 +48,6 @@ const OPEN_FILES_MAX: u64 = 1 << 20;
 fn open_network(spec: &PodSpec) -> [(&'static str, &'static str); 2] {
     let groups = if spec.user_ranges.is_some() { "0 65535" } else { "0 2147483647" };
     [("ip_unprivileged_port_start", "0"), ("ping_group_range", groups)]
-}
-
-/// What a helper is told on disk.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct HelperConfig {
-    pub spec: PodSpec,
-    /// The pod's group: parent of one a container.
-    pub cgroup: Cgroup,
-    /// Where helpers live.
-    pub helper_cgroup: Cgroup,
-    /// False for a helper of an earlier version, which would pass over a container's own seccomp profile.
-    #[serde(default)]
-    pub knows_profiles: bool,
-    /// The same of its AppArmor profile, and of its devices.
-    #[serde(default)]
-    pub knows_apparmor: bool,
-}
-
-/// What identifies a helper, beyond its socket.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HelperRecord {
-    pub pid: i32,
-    /// Clock ticks after boot.
-    pub start_time: u64,
-    pub boot_id: String,
-}
-
-impl HelperRecord {
-    fn of_self() -> HelperRecord {
-        let pid = std::process::id() as i32;
-        HelperRecord { pid, start_time: sys::start_time(pid).unwrap_or(0), boot_id: sys::boot_id() }
-    }
-
-    /// The process is still that one.
-    pub fn alive(&self) -> bool {
-        self.boot_id == sys::boot_id() && sys::start_time(self.pid) == Some(self.start_time)
-    }
 }
 
 /// Becomes a pod's helper when the program was started as one; returns at once otherwise. Call it first in `main`,

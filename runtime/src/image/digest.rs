@@ -34,7 +34,7 @@ impl Digest {
     }
 
     fn finish(hasher: Sha256) -> Digest {
-        let hex: String = hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex: String = hex::encode(hasher.finalize());
         Digest(format!("sha256:{hex}"))
     }
 

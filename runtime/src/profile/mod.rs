@@ -60,12 +60,21 @@ struct Comparison {
     value_two: u64,
 }
 
+/// A seccomp profile that cannot be parsed or compiled.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidProfile(String);
+
 impl SeccompProfile {
     /// Reads one.
     ///
     /// # Errors
     /// What is wrong with it or cannot be done, as a sentence.
-    pub fn parse(json: &[u8]) -> Result<SeccompProfile, String> {
+    pub fn parse(json: &[u8]) -> Result<SeccompProfile, InvalidProfile> {
+        SeccompProfile::compile(json).map_err(InvalidProfile)
+    }
+
+    fn compile(json: &[u8]) -> Result<SeccompProfile, String> {
         let document: Document = serde_json::from_slice(json).map_err(|error| error.to_string())?;
         let (mut program, calls) = (known_calls_only()?, calls::numbers());
         let mut rules = Vec::new();
@@ -259,7 +268,7 @@ mod tests {
     use serde_json::json;
 
     fn parse(rules: &[Value]) -> Result<SeccompProfile, String> {
-        SeccompProfile::parse(json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": rules}).to_string().as_bytes())
+        SeccompProfile::compile(json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": rules}).to_string().as_bytes())
     }
 
     fn deny(errno: i32, args: Value) -> Value {

@@ -1,13 +1,13 @@
 //! The driver of the scenarios: this same program in a privileged pod, which hands each call to `driver.sh`. Beside it stand registrars, good and bad.
 
 use futures_util::Stream;
-use skiff_volumes::csi::controller_server::{Controller, ControllerServer};
-use skiff_volumes::csi::identity_server::{Identity, IdentityServer};
-use skiff_volumes::csi::node_server::{Node, NodeServer};
-use skiff_volumes::csi::*;
-use skiff_volumes::registration::registration_server::{Registration, RegistrationServer};
-use skiff_volumes::registration::{self, PluginInfo, RegistrationStatus};
-use skiff_volumes::terms::Texts;
+use skiff_csi::csi::controller_server::{Controller, ControllerServer};
+use skiff_csi::csi::identity_server::{Identity, IdentityServer};
+use skiff_csi::csi::node_server::{Node, NodeServer};
+use skiff_csi::csi::*;
+use skiff_csi::registration::registration_server::{Registration, RegistrationServer};
+use skiff_csi::registration::{self, PluginInfo, RegistrationStatus};
+use skiff_csi::terms::Texts;
 use tokio::net::{UnixListener, UnixStream};
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};

@@ -13,7 +13,7 @@ use crate::local::{Local, SKIFF, block_on, wait_until};
 use crate::pods::PODS;
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
-use skiff::commands::cluster::Cluster;
+use skiff_cli::commands::cluster::Cluster;
 use skiff_local::NodeSpec;
 use std::path::PathBuf;
 

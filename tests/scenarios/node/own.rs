@@ -6,7 +6,7 @@ use crate::pods::PODS;
 use anyhow::ensure;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use skiff::commands::cluster::is_ready;
+use skiff_cli::commands::cluster::is_ready;
 
 const MIRROR: &str = "/api/v1/namespaces/default/pods/web-a2";
 

@@ -9,8 +9,8 @@ use anyhow::{Context as _, ensure};
 use nix::sys::signal::Signal;
 use oracle::Policy;
 use serde_json::{Value, json};
-use skiff::client::Api;
-use skiff::commands::cluster::is_ready;
+use skiff_cli::commands::cluster::is_ready;
+use skiff_client::Api;
 use std::time::{Duration, Instant};
 use world::World;
 

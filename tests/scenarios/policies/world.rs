@@ -8,8 +8,8 @@ use futures_util::future::join_all;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, socket};
 use serde_json::json;
-use skiff::client::Api;
-use skiff::commands::cluster::is_ready;
+use skiff_cli::commands::cluster::is_ready;
+use skiff_client::Api;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -142,7 +142,8 @@ impl World {
         }
         until("the namespaces are gone", || async {
             let all = api.get("/api/v1/namespaces").await?;
-            let mut names = skiff::commands::cluster::items(&all).filter_map(|one| one["metadata"]["name"].as_str());
+            let mut names =
+                skiff_cli::commands::cluster::items(&all).filter_map(|one| one["metadata"]["name"].as_str());
             Ok(!names.any(|name| NAMESPACES.contains(&name)))
         })
         .await

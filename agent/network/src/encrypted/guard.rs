@@ -1,11 +1,11 @@
 //! The table `skiff-encrypted`: no packet with a pod's address comes or goes by a device of the machine. It stays when the agent ends, and depends on no route and no peer.
 
+use crate::config::Config;
+use crate::pods;
 use anyhow::Result;
 use skiff_netlink::nft::{Batch, Chain, Expr, Family, Hook, Kind, Load, Nft, Verdict};
 
-use super::DEVICE;
-use crate::config::Config;
-use crate::pods;
+pub const DEVICE: &str = "skiff.wg";
 
 pub const TABLE: &str = "skiff-encrypted";
 

@@ -16,10 +16,10 @@ use skiff_netlink::wireguard::{Key, Remote, Wireguard};
 
 use crate::config::{Config, Peer};
 use crate::peers::Way;
+pub use guard::DEVICE;
 pub(crate) use guard::{TABLE as GUARD_TABLE, guard, keep as keep_guard};
 use userspace::{Order, Userspace};
 
-pub const DEVICE: &str = "skiff.wg";
 /// Not the customary 51820: the machine may have a WireGuard of its own.
 pub const UDP_PORT: u16 = 51830;
 

@@ -106,7 +106,7 @@ impl Allowed {
     fn new(lines: Vec<Line>) -> Allowed {
         // Whoever may write a policy must not find one that is called like another's: a hash of few bits will not do.
         let digest = Sha256::digest(format!("{lines:?}"));
-        Allowed { name: digest[..16].iter().map(|byte| format!("{byte:02x}")).collect(), lines }
+        Allowed { name: hex::encode(&digest[..16]), lines }
     }
 
     /// The number of address and port intervals in its lines.

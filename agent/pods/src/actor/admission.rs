@@ -48,7 +48,7 @@ impl Actor {
         let mut node = None;
         if needs_node(self.pod(), &Footprint::of(self.pod())) {
             let read = tokio::time::timeout(NODE_WAIT_MAX, self.ctx.deps.node.node()).await;
-            let read = read.unwrap_or_else(|late| Err(late.to_string()));
+            let read = read.unwrap_or_else(|late| Err(late.to_string().into()));
             node = read.inspect_err(|why| tracing::warn!("admitting a pod without the node's labels: {why}")).ok();
         }
         // A pod waits for a device plugin's resources instead: the plugin may only be restarting.

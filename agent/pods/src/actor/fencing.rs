@@ -11,16 +11,6 @@ use crate::life::lease;
 use crate::life::observed::{Sandbox, Stage};
 use crate::spec::translate::identity;
 
-/// What the pod's task knows of its sandbox's lease.
-#[derive(Default)]
-pub(super) struct Fencing {
-    keeper: Option<AbortOnDropHandle<()>>,
-    /// The keeper has released the lease, and ended.
-    released: bool,
-    /// Whether the containers were last seen frozen, and the helper's count of freezes then.
-    seen: Option<(bool, u32)>,
-}
-
 impl Actor {
     /// Starts the keeper where a lease is requested, or the helper may have one.
     pub(super) fn keep_lease(&mut self) {

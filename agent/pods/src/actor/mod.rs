@@ -9,16 +9,15 @@ mod fencing;
 mod outcome;
 mod publish;
 mod resize;
+mod state;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 use skiff_runtime::{Pod as RuntimePod, PodState as RuntimeState};
 use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::caught::caught;
@@ -34,17 +33,18 @@ use crate::life::recall::recall;
 use crate::life::record::Record;
 use crate::life::resize::{POD, as_given, is_given};
 use crate::objects::Key;
-use crate::pressure::conditions::Strain;
-use crate::probes::probe::{self, News};
+use crate::probes::probe::{self};
 use crate::spec::critical::is_static;
 use crate::spec::ephemeral;
 use crate::spec::resources::{containers, with_pod_limits};
 use crate::spec::translate::{PodPaths, identity, stop_signal};
 use crate::steps::kill::{Killer, LEAST_AFTER_HOOK};
-use crate::steps::start::{StartError, Started, Starter, target};
+use crate::steps::start::{StartError, Starter, target};
 use crate::steps::{mounts, prepare};
 use crate::storage::local_storage::Limits;
 use crate::streams::visible::Directory;
+pub use state::{Actor, Input};
+use state::{Event, Live};
 
 /// Results of a pod's tasks that wait to be read; more than a pod with many containers ever has at once.
 const EVENTS_MAX: usize = 64;
@@ -59,96 +59,6 @@ const CONFIG_RETRY_MS: u64 = 5_000;
 /// From a change of an image to the stop of its container. A kubelet reports the stop a second or more later, and clients that patch a pod and read it
 /// back rely on finding it still ready.
 const REPLACE_AFTER_MS: u64 = 1_500;
-
-/// The level as far as one pod is concerned.
-#[derive(Debug, Clone, Default)]
-pub struct Input {
-    /// Its object.
-    pub pod: Arc<Pod>,
-    /// It is not on the list any more.
-    pub removed: bool,
-    /// The volume of one of its claims is not there yet.
-    pub lacks_volumes: bool,
-    /// Counts changes of the objects that it refers to.
-    pub objects: u64,
-}
-
-/// What comes back from a pod's tasks.
-enum Event {
-    Sandbox(Result<(RuntimePod, Option<Vec<IpAddr>>), prepare::SandboxError>),
-    TornDown,
-    Files {
-        first: bool,
-        result: Result<u64, String>,
-    },
-    Started {
-        name: String,
-        attempt: u32,
-        result: Result<Started, StartError>,
-    },
-    Probe {
-        name: String,
-        attempt: u32,
-        news: News,
-    },
-    /// The request for a fencing lease that is armed now; None: the lease was released.
-    Leased(Option<String>),
-    /// It took too much of the node, and of what.
-    Evicted(String),
-}
-
-/// Tasks that live as long as a container's instance.
-#[derive(Default)]
-struct Live {
-    probes: Option<AbortOnDropHandle<()>>,
-    kill: Option<(AbortOnDropHandle<()>, u64)>,
-    cancel: CancellationToken,
-}
-
-/// One pod's task.
-pub struct Actor {
-    ctx: Arc<Context>,
-    directory: Directory,
-    input: watch::Receiver<Input>,
-    current: Input,
-    paths: PodPaths,
-    observed: Observed,
-    made: Option<RuntimePod>,
-    fencing: fencing::Fencing,
-    states: Option<watch::Receiver<RuntimeState>>,
-    /// Looks at what the pod writes.
-    storage: Option<AbortOnDropHandle<()>>,
-    /// Says when the pod has to go for the node's sake.
-    strain: watch::Receiver<Strain>,
-    live: BTreeMap<String, Live>,
-    reported: PodStatus,
-    /// Whether this agent has told the status since it started.
-    told: bool,
-    saved: Option<Observed>,
-    /// What the pod has of the node.
-    share: Share,
-    /// Its entry among the admitted pods.
-    occupant: Occupant,
-    /// When a container whose image was changed may be stopped.
-    replace_ms: u64,
-    /// When limits that could not be put in force are tried again.
-    resize_retry_ms: u64,
-    /// When files want to be written again for their tokens.
-    renew_ms: u64,
-    /// When the first container was asked to end with the pod.
-    stopping_since_ms: Option<u64>,
-    refreshing: bool,
-    /// The files that are being written are those of a sandbox that has gone.
-    refreshing_in_vain: bool,
-    /// Something changed while they were being written.
-    refresh_again: bool,
-    sandbox_backoff: Backoff,
-    files_backoff: Backoff,
-    /// The pod was over before this agent ever saw it: its status is not ours to write.
-    quiet: bool,
-    events: mpsc::Receiver<Event>,
-    sender: mpsc::Sender<Event>,
-}
 
 impl Actor {
     /// A pod that is new here.

@@ -1,12 +1,12 @@
-//! The node's fencing lease, and the task that passes it on to a pod's helper. See `skiff_api::fencing`.
+//! The node's fencing lease, and the task that passes it on to a pod's helper. See `skiff_types::fencing`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use skiff_api::bug;
-use skiff_api::fencing::LEASE;
 use skiff_runtime::{Pod as RuntimePod, boottime_ms};
+use skiff_types::fencing::LEASE;
 use tokio::sync::watch;
 
 use crate::desired::Desired;

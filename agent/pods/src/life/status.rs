@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use skiff_api::fencing::LEASED;
+use skiff_types::fencing::LEASED;
 
 use crate::life::observed::{ContainerObserved, Exit, Observed, Resize, Sandbox, Stage, container_id};
 use crate::life::plan::initialized;

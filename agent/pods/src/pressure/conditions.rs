@@ -1,7 +1,7 @@
 //! What a node says of itself when it is short of something, and whom it takes in then.
 
 use k8s_openapi::api::core::v1::{Pod, Taint};
-use skiff_api::taints::tolerates;
+use skiff_types::taints::tolerates;
 
 use crate::life::observed::End;
 use crate::life::plan::EVICTED;

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use skiff_api::quantity::{Format, Quantity};
+use skiff_types::quantity::{Format, Quantity};
 
 use crate::objects::Key;
 use crate::pressure::signals::Resource;

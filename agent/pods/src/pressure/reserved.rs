@@ -5,7 +5,12 @@
 use std::fmt;
 use std::str::FromStr;
 
-use skiff_api::quantity::{Format, Quantity};
+use skiff_types::quantity::{Format, Quantity};
+
+skiff_types::message_error! {
+    /// A value of `--system-reserved` that cannot be parsed.
+    InvalidReservation
+}
 
 /// The default keeps nothing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -30,9 +35,9 @@ impl fmt::Display for Reserved {
 }
 
 impl FromStr for Reserved {
-    type Err = String;
+    type Err = InvalidReservation;
 
-    fn from_str(text: &str) -> Result<Reserved, String> {
+    fn from_str(text: &str) -> Result<Reserved, InvalidReservation> {
         let mut reserved = Reserved::default();
         for part in text.split(',').map(str::trim).filter(|_| !text.trim().is_empty()) {
             let (name, amount) =
@@ -42,10 +47,10 @@ impl FromStr for Reserved {
                 "cpu" => (&mut reserved.cpu_millis, amount.milli_value()),
                 "memory" => (&mut reserved.memory_bytes, amount.value()),
                 "ephemeral-storage" => (&mut reserved.ephemeral_storage_bytes, amount.value()),
-                _ => return Err(format!("{name:?} cannot be kept; there are cpu, memory, ephemeral-storage")),
+                _ => return Err(format!("{name:?} cannot be kept; there are cpu, memory, ephemeral-storage").into()),
             };
             if value < 0 {
-                return Err(format!("{part:?} is less than nothing"));
+                return Err(format!("{part:?} is less than nothing").into());
             }
             *place = value;
         }
@@ -61,7 +66,7 @@ mod tests {
     fn texts_are_read_and_written() {
         let check = |text: &str, expect: Result<&str, &str>| match (text.parse::<Reserved>(), expect) {
             (Ok(read), Ok(expect)) => assert_eq!(read.to_string(), expect, "{text}"),
-            (Err(why), Err(expect)) => assert!(why.contains(expect), "{text}: {why}"),
+            (Err(why), Err(expect)) => assert!(why.0.contains(expect), "{text}: {why}"),
             (read, _) => panic!("{text}: {read:?}"),
         };
         check("", Ok(""));

@@ -5,10 +5,13 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use jiff::SignedDuration;
-
 use crate::pressure::signals::Signal;
 use crate::pressure::thresholds::{Shortage, Thresholds};
+
+skiff_types::message_error! {
+    /// A value of `--eviction-soft-grace-period` that cannot be parsed.
+    InvalidGracePeriods
+}
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Soft {
@@ -66,19 +69,19 @@ impl fmt::Display for GracePeriods {
 }
 
 impl FromStr for GracePeriods {
-    type Err = String;
+    type Err = InvalidGracePeriods;
 
-    fn from_str(text: &str) -> Result<GracePeriods, String> {
+    fn from_str(text: &str) -> Result<GracePeriods, InvalidGracePeriods> {
         let read = |part: &str| {
             let (name, period) = part.split_once('=')?;
             let signal = Signal::ALL.into_iter().find(|signal| signal.name() == name)?;
-            Some((signal, Duration::try_from(period.parse::<SignedDuration>().ok()?).ok()?))
+            Some((signal, skiff_types::duration::parse(period).ok()?))
         };
         let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
         let all = parts.map(|part| {
             read(part).ok_or_else(|| format!("{part:?} is not SIGNAL=DURATION, as in memory.available=90s"))
         });
-        all.collect::<Result<_, _>>().map(GracePeriods)
+        Ok(GracePeriods(all.collect::<Result<_, String>>()?))
     }
 }
 

@@ -3,9 +3,14 @@
 use std::fmt;
 use std::str::FromStr;
 
-use skiff_api::quantity::{Format, Quantity};
+use skiff_types::quantity::{Format, Quantity};
 
 use crate::pressure::signals::{Observed, Signal};
+
+skiff_types::message_error! {
+    /// A value of `--eviction-hard` or `--eviction-soft` that cannot be parsed.
+    InvalidThresholds
+}
 
 /// A signal without one does not matter.
 #[derive(Debug, Clone, PartialEq)]
@@ -119,9 +124,9 @@ impl fmt::Display for Thresholds {
 }
 
 impl FromStr for Thresholds {
-    type Err = String;
+    type Err = InvalidThresholds;
 
-    fn from_str(text: &str) -> Result<Thresholds, String> {
+    fn from_str(text: &str) -> Result<Thresholds, InvalidThresholds> {
         let (mut all, mut named) = (Vec::new(), Vec::new());
         for part in text.split(',').map(str::trim).filter(|_| !text.trim().is_empty()) {
             let (name, bound) = part
@@ -131,7 +136,7 @@ impl FromStr for Thresholds {
                 format!("{name:?} is no signal; there are {}", Signal::ALL.map(Signal::name).join(", "))
             })?;
             if named.contains(&signal) {
-                return Err(format!("{name} is named twice"));
+                return Err(format!("{name} is named twice").into());
             }
             named.push(signal);
             let bound = Bound::parse(bound).map_err(|why| format!("{bound:?} is no threshold for {name}: {why}"))?;
@@ -150,7 +155,7 @@ mod tests {
     fn texts_are_read_and_written() {
         let check = |text: &str, expect: Result<&str, &str>| match (text.parse::<Thresholds>(), expect) {
             (Ok(read), Ok(expect)) => assert_eq!(read.to_string(), expect, "{text}"),
-            (Err(why), Err(expect)) => assert!(why.contains(expect), "{text}: {why}"),
+            (Err(why), Err(expect)) => assert!(why.0.contains(expect), "{text}: {why}"),
             (read, _) => panic!("{text}: {read:?}"),
         };
         check("", Ok(""));

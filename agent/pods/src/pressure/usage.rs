@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Container;
 use serde_json::json;
 use skiff_api::admission::limits::pod_total;
-use skiff_api::quantity::Quantity;
 use skiff_runtime::Pod as RuntimePod;
+use skiff_types::quantity::Quantity;
 
 use crate::context::PodsConfig;
 use crate::objects::Key;

@@ -2,6 +2,7 @@
 //!
 //! Like a kubelet's, it follows redirects to the same host, on any port. A redirect to another host is not followed: the probe succeeds with a warning.
 
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -172,12 +173,8 @@ impl Get {
 
 /// Drops the fragment and percent-encodes what a request line cannot hold.
 fn escape(text: &str) -> String {
-    let bytes = text.bytes().take_while(|byte| *byte != b'#');
-    let escaped = bytes.map(|byte| match byte.is_ascii_graphic() && !b"\"<>`".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    });
-    escaped.collect()
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
+    utf8_percent_encode(text.split('#').next().unwrap_or_default(), ESCAPED).to_string()
 }
 
 fn without_dot_segments(path: &str) -> String {

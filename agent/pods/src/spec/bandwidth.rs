@@ -1,7 +1,7 @@
 //! How much a pod may receive and send. Source: Kubernetes documentation, "Well-Known Labels, Annotations and Taints".
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_api::quantity::Quantity;
+use skiff_types::quantity::Quantity;
 
 /// Bits a second that it receives and sends at most; the error names the annotation that says no such number.
 pub fn of(pod: &Pod) -> Result<[Option<u64>; 2], String> {

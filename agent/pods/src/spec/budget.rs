@@ -49,7 +49,7 @@ impl Budget {
         // No reference ends in the tail, and a search for the end of each `$(` there would take quadratic time.
         let (head, tail) = text.split_at(text.rfind(')').map_or(0, |at| at + 1));
         let error = Cell::new(None);
-        let expanded = skiff_api::expand::expand(head, |name| {
+        let expanded = skiff_types::expand::expand(head, |name| {
             let value = lookup(name)?;
             self.charge(value.len()).map(|()| value.to_owned()).map_err(|why| error.set(Some(why))).ok()
         });
@@ -65,7 +65,7 @@ mod tests {
     fn expansion_within_the_budget_is_unchanged() {
         let lookup = |name: &str| (name == "A").then_some("value");
         for text in ["", "$(A)", "$(A)$$(A", "$$$(A)$$$", "$(B)$($(", "$$)$$", "é$(A)é$"] {
-            let expect = skiff_api::expand::expand(text, |name| lookup(name).map(str::to_owned));
+            let expect = skiff_types::expand::expand(text, |name| lookup(name).map(str::to_owned));
             assert_eq!(Budget::new("it", 5).expand(text, lookup), Ok(expect), "{text}");
         }
         assert!(Budget::new("it", 9).expand("$(A)$(A)", lookup).unwrap_err().contains("limit of 9 bytes"));

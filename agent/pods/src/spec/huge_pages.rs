@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use skiff_api::admission::limits::pod_total;
-use skiff_api::quantity::{Format, Quantity};
+use skiff_types::quantity::{Format, Quantity};
 
 use crate::life::observed::End;
 

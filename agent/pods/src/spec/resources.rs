@@ -6,8 +6,8 @@ use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::json;
 use skiff_api::admission::limits::pod_total;
-use skiff_api::quantity::Quantity as Parsed;
 use skiff_runtime::Resources;
+use skiff_types::quantity::Quantity as Parsed;
 
 /// What this node can give, for limits that a container does not set and for OOM scores.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -219,7 +219,7 @@ pub fn resource_field(
     let divisor =
         match divisor.map(|divisor| Parsed::parse(&divisor.0)).transpose().map_err(|error| error.to_string())? {
             Some(divisor) if !divisor.is_zero() => divisor,
-            _ => Parsed::from_units(1, skiff_api::quantity::Format::Decimal),
+            _ => Parsed::from_units(1, skiff_types::quantity::Format::Decimal),
         };
     let divisor = if name == "cpu" { divisor.milli_value() } else { divisor.value() };
     Ok((value.max(0) as u64).div_ceil(divisor.max(1) as u64).to_string())

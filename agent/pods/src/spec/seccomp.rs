@@ -10,7 +10,7 @@ pub fn load(dir: &Path, pod: &Pod, container: &Container) -> Result<Option<Secco
     let Some(name) = named(pod, container)? else { return Ok(None) };
     let file = dir.join(name);
     let json = std::fs::read(&file).map_err(|error| error.to_string());
-    let profile = json.and_then(|json| SeccompProfile::parse(&json));
+    let profile = json.and_then(|json| SeccompProfile::parse(&json).map_err(|error| error.to_string()));
     profile.map(Some).map_err(|why| format!("cannot load seccomp profile {file:?}: {why}"))
 }
 

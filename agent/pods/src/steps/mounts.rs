@@ -59,6 +59,7 @@ async fn mount(ctx: &Context, pod: &Pod, wanted: &Wanted, place: Place) -> Resul
 pub async fn tear_down(ctx: &Context, pod: &Pod) -> Result<(), String> {
     let uid = identity(pod).uid;
     let (unmounted, unprepared) = tokio::join!(ctx.deps.mounts.tear_down(&uid), ctx.deps.claims.unprepare(&uid));
+    let (unmounted, unprepared) = (unmounted.map_err(String::from), unprepared.map_err(String::from));
     for (reason, outcome) in [("FailedUnmount", &unmounted), ("FailedUnprepareDynamicResources", &unprepared)] {
         if let Err(why) = outcome {
             ctx.event(pod, None, true, reason, why.clone()).await;
@@ -78,7 +79,9 @@ pub async fn sweep(ctx: Arc<Context>, mut uids: BTreeSet<String>) {
     uids.retain(|uid| level.pods.values().all(|pod| pod.metadata.uid.as_ref() != Some(uid)));
     let (mounts, claims) = (&ctx.deps.mounts, &ctx.deps.claims);
     let each = uids.into_iter().map(|uid| async move {
-        while let Err(why) = mounts.tear_down(&uid).await.and(claims.unprepare(&uid).await) {
+        while let Err(why) =
+            mounts.tear_down(&uid).await.map_err(String::from).and(claims.unprepare(&uid).await.map_err(String::from))
+        {
             tracing::warn!(pod = uid, "{why}; trying again");
             tokio::time::sleep(RETRY).await;
         }

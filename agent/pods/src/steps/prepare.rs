@@ -92,7 +92,11 @@ pub async fn clear(ctx: &Context, pod: &Pod) {
 /// Wires a pod; once more after the agent came back, which must not hurt.
 pub async fn attach(ctx: &Context, pod: &Pod, made: &RuntimePod) -> Result<Vec<IpAddr>, String> {
     let netns = made.netns_path().map_err(|error| error.to_string())?;
-    ctx.deps.network.attach(identity(pod), netns, host_ports(pod), crate::spec::bandwidth::of(pod)?).await
+    ctx.deps
+        .network
+        .attach(identity(pod), netns, host_ports(pod), crate::spec::bandwidth::of(pod)?)
+        .await
+        .map_err(String::from)
 }
 
 /// Removes processes, namespaces and wires.

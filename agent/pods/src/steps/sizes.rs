@@ -1,8 +1,8 @@
 //! The sizes of a pod's volumes of `local-path`: put in force before it starts and when one grows, or said not to be.
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_api::local_volumes::Local;
-use skiff_volumes::terms::size_bytes;
+use skiff_csi::terms::size_bytes;
+use skiff_types::local_volumes::Local;
 
 use crate::context::Context;
 use crate::storage::quota;

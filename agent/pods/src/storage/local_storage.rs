@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use serde_json::json;
 use skiff_api::admission::limits::pod_total;
-use skiff_api::quantity::Quantity;
 use skiff_runtime::{Phase, Pod as RuntimePod};
+use skiff_types::quantity::Quantity;
 
 use crate::spec::critical::is_critical;
 use crate::spec::translate::PodPaths;

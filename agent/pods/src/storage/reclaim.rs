@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
-use skiff_api::local_volumes::Local;
 use skiff_api::reads;
+use skiff_types::local_volumes::Local;
 
 use crate::context::Context;
 use crate::desired::Report;

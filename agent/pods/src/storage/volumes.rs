@@ -8,10 +8,10 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{HostPathVolumeSource, PersistentVolume, Pod, Volume};
-use skiff_api::local_volumes::Local;
-use skiff_api::quantity::Quantity;
+use skiff_csi::terms::is_block;
 use skiff_runtime::{Tmpfs, private};
-use skiff_volumes::terms::is_block;
+use skiff_types::local_volumes::Local;
+use skiff_types::quantity::Quantity;
 use skiff_volumes::{KubeletDir, Wanted};
 
 use crate::objects::{Key, Objects};
@@ -325,9 +325,9 @@ mod tests {
         };
         let claim =
             |name: &str, read_only: bool| json!({"persistentVolumeClaim": {"claimName": name, "readOnly": read_only}});
-        let local = skiff_api::local_volumes::place("pvc-1", "n1", "n1");
+        let local = skiff_types::local_volumes::place("pvc-1", "n1", "n1");
         check(claim("c", false), local.clone(), Ok(("/kept/pvc-1", false)));
-        let elsewhere = skiff_api::local_volumes::place("pvc-1", "n2", "n2");
+        let elsewhere = skiff_types::local_volumes::place("pvc-1", "n2", "n2");
         check(claim("c", false), elsewhere, Err("the volume \"pv\" is on node n2"));
         check(claim("c", true), json!({"hostPath": {"path": "/srv"}}), Ok(("/srv", true)));
         check(claim("c", false), json!({"local": {"path": "/disk"}}), Ok(("/disk", false)));

@@ -74,12 +74,12 @@ impl PodNetwork for Loopback {
         _: PathBuf,
         _: Vec<HostPort>,
         _: [Option<u64>; 2],
-    ) -> BoxFuture<'static, Result<Vec<IpAddr>, String>> {
+    ) -> BoxFuture<'static, Result<Vec<IpAddr>, skiff_pods::NodeError>> {
         assert!(pod.name != UNLUCKY || self.panicked.swap(true, Ordering::Relaxed), "a bug for the test");
         async { Ok(vec![IpAddr::from([127, 0, 0, 9])]) }.boxed()
     }
 
-    fn detach(&self, _: String) -> BoxFuture<'static, Result<(), String>> {
+    fn detach(&self, _: String) -> BoxFuture<'static, Result<(), skiff_pods::NodeError>> {
         async { Ok(()) }.boxed()
     }
 }
@@ -88,7 +88,7 @@ impl PodNetwork for Loopback {
 struct Classes;
 
 impl RuntimeClasses for Classes {
-    fn handler(&self, class: String) -> BoxFuture<'static, Result<String, String>> {
+    fn handler(&self, class: String) -> BoxFuture<'static, Result<String, skiff_pods::NodeError>> {
         async { Ok(class) }.boxed()
     }
 }
@@ -97,16 +97,19 @@ impl RuntimeClasses for Classes {
 struct Labelled;
 
 impl NodeSource for Labelled {
-    fn node(&self) -> BoxFuture<'static, Result<k8s_openapi::api::core::v1::Node, String>> {
+    fn node(&self) -> BoxFuture<'static, Result<k8s_openapi::api::core::v1::Node, skiff_pods::NodeError>> {
         let node = json!({"metadata": {"name": "node-1", "labels": {"disk": "ssd"}}});
-        async { serde_json::from_value(node).map_err(|error| error.to_string()) }.boxed()
+        async { serde_json::from_value(node).map_err(|error| error.to_string().into()) }.boxed()
     }
 }
 
 struct Tokens;
 
 impl TokenSource for Tokens {
-    fn service_account_token(&self, request: TokenRequest) -> BoxFuture<'static, Result<String, String>> {
+    fn service_account_token(
+        &self,
+        request: TokenRequest,
+    ) -> BoxFuture<'static, Result<String, skiff_pods::NodeError>> {
         async move { Ok(format!("token-of-{}", request.service_account)) }.boxed()
     }
 }
@@ -400,7 +403,12 @@ impl Cluster for NoCluster {
         "node-1"
     }
 
-    fn request(&self, _: &'static str, _: String, _: Value) -> BoxFuture<'_, Result<(u16, Value), String>> {
+    fn request(
+        &self,
+        _: &'static str,
+        _: String,
+        _: Value,
+    ) -> BoxFuture<'_, Result<(u16, Value), skiff_volumes::ApiFailure>> {
         async { Err("there is no cluster".into()) }.boxed()
     }
 

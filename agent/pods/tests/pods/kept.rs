@@ -5,7 +5,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
-use skiff_api::local_volumes;
+use skiff_types::local_volumes;
 
 use super::fixture::{IMAGE, Test, equal, with};
 

@@ -54,9 +54,12 @@ fn init_runs_again_beside_who_is_done() -> Result<(), Failed> {
 struct Late(watch::Receiver<bool>);
 
 impl TokenSource for Late {
-    fn service_account_token(&self, _: TokenRequest) -> BoxFuture<'static, Result<String, String>> {
+    fn service_account_token(&self, _: TokenRequest) -> BoxFuture<'static, Result<String, skiff_pods::NodeError>> {
         let mut gives = self.0.clone();
-        async move { gives.wait_for(|gives| *gives).await.map(|_| "late\n".to_owned()).map_err(|error| error.to_string()) }.boxed()
+        async move {
+            gives.wait_for(|gives| *gives).await.map(|_| "late\n".to_owned()).map_err(|error| error.to_string().into())
+        }
+        .boxed()
     }
 }
 

@@ -55,7 +55,7 @@ fn given_to_the_group() -> Result<(), Failed> {
         fs::write(dir.join("file"), "")?;
         fs::write(&outside, "")?;
         symlink(&outside, dir.join("link"))?;
-        let spec = skiff_api::local_volumes::place("pvc-1", "node-1", "node-1");
+        let spec = skiff_types::local_volumes::place("pvc-1", "node-1", "node-1");
         let volume = Arc::new(serde_json::from_value(json!({"metadata": {"name": "pvc-1"}, "spec": spec}))?);
         node.change(|desired| desired.volumes.insert(("default".into(), "c".into()), volume));
         let main =

@@ -74,7 +74,9 @@ async fn require(admission: &Admission<'_>, object: &Value, verb: &str, signer: 
             name,
             ..Default::default()
         };
-        if let Decision::Allow(_) = authorize::decide(admission.state, &admission.call.user, &wanted).await? {
+        if let Decision::Allow(_) =
+            authorize::decide(&admission.chain.authorizer, &admission.call.user, &wanted).await?
+        {
             return Ok(());
         }
     }

@@ -1,7 +1,7 @@
 //! Classes that the cluster defines: what an object gets when it names none, and what a pod gets from its runtime's.
 
 use super::{Admission, Operation};
-use crate::state::State;
+use crate::context::Context;
 use crate::storage::keys;
 use crate::storage::read::Fresh;
 use serde_json::{Value, json};
@@ -10,14 +10,19 @@ use skiff_api::quantity::Quantity;
 use skiff_api::status::Status;
 
 /// All objects of a kind of the cluster's scope.
-async fn all(state: &State, group: &str, resource: &str) -> Result<Vec<Value>, Status> {
-    let found = state.scan(&keys::prefix_of(group, resource)).await?;
+async fn all(context: &Context, group: &str, resource: &str) -> Result<Vec<Value>, Status> {
+    let found = context.scan(&keys::prefix_of(group, resource)).await?;
     Ok(found.kvs.iter().filter_map(|kv| serde_json::from_slice(&kv.value).ok()).collect())
 }
 
 /// The class that is marked as the default: the newest, where there are several.
-async fn default_of(state: &State, group: &str, resource: &str, annotation: &str) -> Result<Option<String>, Status> {
-    let mut marked = all(state, group, resource).await?;
+async fn default_of(
+    context: &Context,
+    group: &str,
+    resource: &str,
+    annotation: &str,
+) -> Result<Option<String>, Status> {
+    let mut marked = all(context, group, resource).await?;
     marked.retain(|class| meta::annotation(class, annotation) == Some("true"));
     marked.sort_by(|a, b| {
         let made = meta::creation_timestamp(b).cmp(&meta::creation_timestamp(a));
@@ -50,7 +55,7 @@ pub async fn default_class(admission: &Admission<'_>, object: &mut Value) -> Res
     if named || !object["spec"].is_object() || !admission.call.info.subresource.is_empty() {
         return Ok(());
     }
-    if let Some(name) = default_of(admission.state, group, resource, mark).await? {
+    if let Some(name) = default_of(&admission.chain.context, group, resource, mark).await? {
         object["spec"][field] = json!(name);
     }
     Ok(())
@@ -75,7 +80,7 @@ pub async fn growth(admission: &Admission<'_>, object: &Value) -> Result<(), Sta
     }
     let key =
         keys::object_of("storage.k8s.io", "storageclasses", "", meta::str_at(object, &["spec", "storageClassName"]));
-    let class = admission.state.read_key(&key, Fresh::Linearizable).await?.map(|class| class.decode());
+    let class = admission.chain.context.read_key(&key, Fresh::Linearizable).await?.map(|class| class.decode());
     match class.is_some_and(|class| meta::bool_at(&class, &["allowVolumeExpansion"])) {
         true => Ok(()),
         false => refuse(
@@ -85,8 +90,8 @@ pub async fn growth(admission: &Admission<'_>, object: &Value) -> Result<(), Sta
 }
 
 /// The priority class for pods that name none.
-pub async fn default_priority(state: &State) -> Result<Option<Value>, Status> {
-    let mut marked = all(state, "scheduling.k8s.io", "priorityclasses").await?;
+pub async fn default_priority(context: &Context) -> Result<Option<Value>, Status> {
+    let mut marked = all(context, "scheduling.k8s.io", "priorityclasses").await?;
     marked.retain(|class| meta::bool_at(class, &["globalDefault"]));
     // There should be one; of several, the least important counts.
     Ok(marked.into_iter().min_by_key(|class| meta::i64_at(class, &["value"])))
@@ -101,7 +106,7 @@ pub async fn one_default_priority(admission: &Admission<'_>, object: &Value) -> 
     {
         return Ok(());
     }
-    match default_priority(admission.state).await? {
+    match default_priority(&admission.chain.context).await? {
         Some(other) if meta::name(&other) != meta::name(object) => {
             let why = format!(
                 "PriorityClass {} is already marked as default. Only one default can exist",
@@ -122,7 +127,7 @@ pub async fn runtime_class(admission: &Admission<'_>, pod: &mut Value) -> Result
         return Ok(());
     }
     let key = keys::object_of("node.k8s.io", "runtimeclasses", "", &name);
-    let Some(class) = admission.state.read_key(&key, Fresh::Linearizable).await? else {
+    let Some(class) = admission.chain.context.read_key(&key, Fresh::Linearizable).await? else {
         return refuse(pod, format!("pod rejected: RuntimeClass {name:?} not found"));
     };
     let class = class.decode();
@@ -173,7 +178,7 @@ pub async fn overhead(admission: &Admission<'_>, pod: &Value) -> Result<(), Stat
         "" => None,
         name => {
             let key = keys::object_of("node.k8s.io", "runtimeclasses", "", name);
-            admission.state.read_key(&key, Fresh::Linearizable).await?.map(|class| class.decode())
+            admission.chain.context.read_key(&key, Fresh::Linearizable).await?.map(|class| class.decode())
         }
     };
     let why = match class.as_ref().and_then(|class| meta::at(class, &["overhead", "podFixed"])) {

@@ -25,8 +25,8 @@ pub async fn refuse_escalation(admission: &mut Admission<'_>, object: &Value) ->
     if admission.old.is_some_and(|old| only_lets_go(old, object)) {
         return Ok(());
     }
-    let policy = &admission.state.policy;
-    policy.refresh(&admission.state.store).await?;
+    let policy = &admission.chain.authorizer.policy;
+    policy.refresh(&admission.chain.context.store).await?;
     let role = kind.kind.ends_with("Binding").then(|| bound_role(object));
     let lifting = match &role {
         Some(role) if role.kind == "ClusterRole" => right("bind", "clusterroles", &role.name, &namespace),

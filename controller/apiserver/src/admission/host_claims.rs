@@ -3,7 +3,7 @@
 //! The annotation is recomputed from the stored object on every write, so clients cannot change it. Most objects never get it: their claims are as old as they are.
 
 use super::Admission;
-use crate::state::State;
+use crate::context::Context;
 use crate::storage::keys;
 use serde_json::Value;
 use skiff_api::ingress::{CONTROLLER, DEFAULT};
@@ -18,27 +18,27 @@ const GATEWAY_API: &str = "gateway.networking.k8s.io";
 const AHEAD_SECONDS_MAX: i64 = 5;
 
 pub async fn stamp(admission: &Admission<'_>, object: &mut Value) -> Result<(), Status> {
-    let (state, kind) = (admission.state, &admission.call.kind);
+    let (context, kind) = (&admission.chain.context, &admission.call.kind);
     let is_ingress = kind.is(NETWORKING, "Ingress");
     if !(is_ingress || kind.group == GATEWAY_API) || !admission.call.info.subresource.is_empty() {
         return Ok(());
     }
-    let is_served = if is_ingress { is_own_ingress(state, object).await? } else { serves_gateways(state).await? };
+    let is_served = if is_ingress { is_own_ingress(context, object).await? } else { serves_gateways(context).await? };
     if !is_served {
         return Ok(());
     }
-    let now = state.now().as_second();
+    let now = context.now().as_second();
     let mut had = admission.old.map(|old| names(&kind.kind, old)).unwrap_or_default();
     if let Some(old) = admission.old
         && is_ingress
-        && !is_own_ingress(state, old).await?
+        && !is_own_ingress(context, old).await?
     {
         had.clear();
     }
     let times = admission.old.map_or_else(|| ClaimTimes::new(now, None), times);
     let wanted = names(&kind.kind, object);
     let recent = match is_ingress && !wanted.is_subset(&had) {
-        true => recent_claims(state, admission.call.key_namespace(), now).await?,
+        true => recent_claims(context, admission.call.key_namespace(), now).await?,
         false => BTreeMap::new(),
     };
     // Times are whole seconds. Within one, the claim that arrives later must still be the younger.
@@ -57,19 +57,19 @@ pub async fn stamp(admission: &Admission<'_>, object: &mut Value) -> Result<(), 
 }
 
 /// Whether the nodes serve an Ingress. One without a class belongs to the default class.
-pub async fn is_own_ingress(state: &State, ingress: &Value) -> Result<bool, Status> {
+pub async fn is_own_ingress(context: &Context, ingress: &Value) -> Result<bool, Status> {
     let named =
         ingress["spec"]["ingressClassName"].as_str().or(meta::annotation(ingress, "kubernetes.io/ingress.class"));
     let is_meant = |class: &Value| {
         named.map_or(meta::annotation(class, DEFAULT) == Some("true"), |name| name == meta::name(class))
     };
-    let classes = state.scan(&keys::prefix_of(NETWORKING, "ingressclasses")).await?;
+    let classes = context.scan(&keys::prefix_of(NETWORKING, "ingressclasses")).await?;
     let mut classes = classes.kvs.iter().filter_map(|kv| serde_json::from_slice::<Value>(&kv.value).ok());
     Ok(classes.any(|class| is_meant(&class) && class["spec"]["controller"] == CONTROLLER))
 }
 
-async fn serves_gateways(state: &State) -> Result<bool, Status> {
-    let classes = state.scan(&keys::prefix_of(GATEWAY_API, "gatewayclasses")).await?;
+async fn serves_gateways(context: &Context) -> Result<bool, Status> {
+    let classes = context.scan(&keys::prefix_of(GATEWAY_API, "gatewayclasses")).await?;
     let mut classes = classes.kvs.iter().filter_map(|kv| serde_json::from_slice::<Value>(&kv.value).ok());
     Ok(classes.any(|class| class["spec"]["controllerName"] == skiff_routing::GATEWAY_CONTROLLER))
 }
@@ -94,9 +94,9 @@ fn names(kind: &str, object: &Value) -> BTreeSet<String> {
 }
 
 /// The hosts that Ingresses of other namespaces claimed in this second, with the time of each claim.
-async fn recent_claims(state: &State, namespace: &str, now: i64) -> Result<BTreeMap<String, i64>, Status> {
+async fn recent_claims(context: &Context, namespace: &str, now: i64) -> Result<BTreeMap<String, i64>, Status> {
     let second = jiff::Timestamp::from_second(now).map(meta::format_time).unwrap_or_default();
-    let all = state.scan(&keys::prefix_of(NETWORKING, "ingresses")).await?;
+    let all = context.scan(&keys::prefix_of(NETWORKING, "ingresses")).await?;
     let texts = all.kvs.iter().filter_map(|kv| std::str::from_utf8(&kv.value).ok());
     let candidates = texts.filter(|text| text.contains(&second) || text.contains(CLAIMED_AT));
     let mut recent = BTreeMap::new();
@@ -105,7 +105,7 @@ async fn recent_claims(state: &State, namespace: &str, now: i64) -> Result<BTree
         let claims = names("Ingress", &other).into_iter().map(|host| (times.since(&host), host));
         let claims: Vec<_> = claims.filter(|(since, _)| (now..=now + AHEAD_SECONDS_MAX).contains(since)).collect();
         // The annotation of another class's Ingress is its author's, who must not be able to delay a claim.
-        if !claims.is_empty() && meta::namespace(&other) != namespace && is_own_ingress(state, &other).await? {
+        if !claims.is_empty() && meta::namespace(&other) != namespace && is_own_ingress(context, &other).await? {
             for (since, host) in claims {
                 recent.entry(host).and_modify(|at: &mut i64| *at = since.max(*at)).or_insert(since);
             }

@@ -1,7 +1,7 @@
 //! LimitRanges of the namespace: fill what a new pod leaves open, refuse what is out of bounds.
 
 use super::{Admission, Operation};
-use crate::state::State;
+use crate::context::Context;
 use crate::storage::keys;
 use serde_json::Value;
 use skiff_api::admission::limits;
@@ -9,8 +9,8 @@ use skiff_api::meta;
 use skiff_api::size::{self, Size, TooLarge};
 use skiff_api::status::{Status, aggregate};
 
-async fn ranges(state: &State, namespace: &str) -> Result<Vec<Value>, Status> {
-    let found = state.scan(&format!("{}{namespace}/", keys::prefix_of("", "limitranges"))).await?;
+async fn ranges(context: &Context, namespace: &str) -> Result<Vec<Value>, Status> {
+    let found = context.scan(&format!("{}{namespace}/", keys::prefix_of("", "limitranges"))).await?;
     Ok(found.kvs.iter().filter_map(|kv| serde_json::from_slice(&kv.value).ok()).collect())
 }
 
@@ -31,7 +31,7 @@ pub async fn fill(admission: &Admission<'_>, object: &mut Value) -> Result<(), S
         let containers: usize =
             ["containers", "initContainers"].iter().map(|list| meta::list_at(object, &["spec", list]).len()).sum();
         let mut added = 0;
-        for range in ranges(admission.state, admission.call.namespace()).await? {
+        for range in ranges(&admission.chain.context, admission.call.namespace()).await? {
             added += containers * Size::of(&range["spec"]).bytes;
             if added > size::BYTES_MAX {
                 return Err(TooLarge::Bytes.into());
@@ -46,7 +46,7 @@ pub async fn check(admission: &Admission<'_>, object: &Value) -> Result<(), Stat
     if !concerns(admission) {
         return Ok(());
     }
-    for range in ranges(admission.state, admission.call.namespace()).await? {
+    for range in ranges(&admission.chain.context, admission.call.namespace()).await? {
         if let Some(all) = aggregate(limits::violations(object, &range).into_iter()) {
             return Err(admission.forbidden(meta::name(object), &all));
         }

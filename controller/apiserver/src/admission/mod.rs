@@ -4,6 +4,7 @@
 //! refuses. Each rule has its file. Then others are asked, whom the cluster's users have named: [`Admission::ask`].
 
 mod certificates;
+mod chain;
 mod classes;
 mod grants;
 mod host_claims;
@@ -11,52 +12,35 @@ mod limits;
 mod namespace;
 mod networking;
 pub mod node;
+mod operation;
 mod optional;
+mod optional_steps;
 mod pod;
 mod pod_secrets;
 mod pod_security;
 pub mod policy;
 pub mod quota;
+mod request;
 mod webhook;
 
 use crate::call::Call;
-use crate::state::State;
+
 use serde_json::Value;
 use skiff_api::admission::webhook::Rounds;
 use skiff_api::status::Status;
 
+pub use chain::AdmissionChain;
 pub use namespace::namespace_of_new;
-pub use node::NODE_KEY_HASH;
-pub use optional::{AdmissionOptions, Optional};
-pub use webhook::Webhooks;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
-    Create,
-    Update,
-    Delete,
-    /// A stream to a container, or a way through a proxy.
-    Connect,
-}
-
-impl Operation {
-    /// As rules of webhooks and policies name it.
-    pub fn name(self) -> &'static str {
-        match self {
-            Operation::Create => "CREATE",
-            Operation::Update => "UPDATE",
-            Operation::Delete => "DELETE",
-            Operation::Connect => "CONNECT",
-        }
-    }
-}
+pub use operation::Operation;
+pub use optional::AdmissionOptions;
+pub use request::Admission;
 
 /// Asks about a stream or a proxy; what webhooks change of its options is asked for from then on.
-pub async fn connect(state: &State, call: &mut Call) -> Result<(), Status> {
+pub async fn connect(chain: &AdmissionChain, call: &mut Call) -> Result<(), Status> {
     let kind = call.kind.subresource(&call.info.subresource).map(|sub| sub.kind.clone()).unwrap_or_default();
     let before = webhook::options(&kind, &call.query);
     let mut options = before.clone();
-    let mut admission = Admission { state, call, operation: Operation::Connect, old: None };
+    let mut admission = Admission { chain, call, operation: Operation::Connect, old: None };
     let reviewed = match admission.review(&mut options).await {
         Ok(()) => policy::validate(&mut admission, &options).await,
         refused => refused,
@@ -67,15 +51,6 @@ pub async fn connect(state: &State, call: &mut Call) -> Result<(), Status> {
         webhook::set_options(&kind, &mut call.query, &options);
     }
     Ok(())
-}
-
-/// One write on its way.
-pub struct Admission<'a> {
-    pub state: &'a State,
-    pub call: &'a mut Call,
-    pub operation: Operation,
-    /// The object as it is, for all but creations.
-    pub old: Option<&'a Value>,
 }
 
 impl Admission<'_> {
@@ -123,14 +98,14 @@ impl Admission<'_> {
         let creates = self.operation == Operation::Create;
         namespace::label(self, object);
         limits::fill(self, object).await?;
-        certificates::stamp(self, object, self.state.now());
+        certificates::stamp(self, object, self.chain.context.now());
         if main && self.call.kind.is("", "Pod") {
             if creates {
                 pod::service_account(self, object).await?;
                 pod::priority(self, object).await?;
             }
             pod::default_tolerations(object);
-            optional::complete(self, object).await?;
+            optional_steps::complete(self, object).await?;
             if creates {
                 classes::runtime_class(self, object).await?;
             }
@@ -153,7 +128,7 @@ impl Admission<'_> {
         limits::check(self, object).await?;
         pod_secrets::check(self, object).await?;
         pod_security::check(self, object).await?;
-        optional::check(self, object)?;
+        optional_steps::check(self, object)?;
         classes::one_default_priority(self, object).await?;
         classes::growth(self, object).await?;
         classes::overhead(self, object).await?;

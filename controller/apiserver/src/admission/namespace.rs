@@ -2,7 +2,7 @@
 
 use super::{Admission, Operation};
 use crate::call::Call;
-use crate::state::State;
+use crate::context::Context;
 use crate::storage::keys;
 use crate::storage::read::Fresh;
 use serde_json::{Value, json};
@@ -14,15 +14,15 @@ const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
 /// Checks the namespace that something is created in; its key and revision guard the write against a namespace that goes
 /// at the same moment.
-pub async fn namespace_of_new(state: &State, call: &Call) -> Result<Option<(String, u64)>, Status> {
+pub async fn namespace_of_new(context: &Context, call: &Call) -> Result<Option<(String, u64)>, Status> {
     let namespace = call.key_namespace();
     if namespace.is_empty() || call.kind.is("", "Namespace") {
         return Ok(None);
     }
     let key = keys::object_of("", "namespaces", "", namespace);
-    let mut found = state.read_key(&key, Fresh::Local).await?;
+    let mut found = context.read_key(&key, Fresh::Local).await?;
     if found.is_none() {
-        found = state.read_key(&key, Fresh::Linearizable).await?;
+        found = context.read_key(&key, Fresh::Linearizable).await?;
     }
     let found = found.ok_or_else(|| Status::not_found("", "namespaces", namespace))?;
     if meta::is_being_deleted(&found.decode()) {

@@ -35,7 +35,7 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
             let annotations = meta::annotations(object).into_iter().flatten();
             let found = Restriction::find(annotations.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?))));
             if let Some(restriction) = found
-                && is_own_ingress(admission.state, object).await?
+                && is_own_ingress(&admission.chain.context, object).await?
             {
                 admission.call.warn(restriction.to_string());
             }
@@ -71,8 +71,9 @@ async fn foreign_address(admission: &Admission<'_>, service: &Value) -> Result<O
         return Ok(None);
     }
     let added: BTreeSet<_> = ips.difference(&old_ips).copied().collect();
-    let mut pooled: BTreeSet<_> = admission.state.config.balancer_pool.iter().filter(|ip| added.contains(ip)).collect();
-    let all = admission.state.scan(&keys::prefix_of("", "services")).await?;
+    let mut pooled: BTreeSet<_> =
+        admission.chain.context.config.balancer_pool.iter().filter(|ip| added.contains(ip)).collect();
+    let all = admission.chain.context.scan(&keys::prefix_of("", "services")).await?;
     for other in all.kvs.iter().filter_map(|kv| serde_json::from_slice::<Value>(&kv.value).ok()) {
         if meta::namespace(&other) == admission.call.key_namespace() {
             assigned_ips(&other).for_each(|ip| pooled.retain(|one| **one != ip));

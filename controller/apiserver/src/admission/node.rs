@@ -10,6 +10,7 @@ use crate::storage::read::Fresh;
 use serde_json::{Map, Value, json};
 use skiff_api::meta;
 use skiff_api::status::Status;
+use skiff_types::keys::NODE_KEY_HASH;
 use std::collections::BTreeSet;
 
 /// Labels that say what a node may be trusted with.
@@ -49,9 +50,6 @@ fn is_below(namespace: &str, parent: &str) -> bool {
     namespace.strip_suffix(parent).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
-/// The annotation of a Node that holds the hash of the key which claimed its name. Whoever takes machines in writes it, never the node.
-pub const NODE_KEY_HASH: &str = "skiff.dev/node-key-hash";
-
 /// Whether only others may set this label on a node: it could draw work there that the node should not get.
 fn is_restricted(label: &str) -> bool {
     let namespace = label.split_once('/').map_or("", |(namespace, _)| namespace);
@@ -85,7 +83,8 @@ pub async fn restrict(admission: &Admission<'_>, object: &Value) -> Result<(), S
         ("", "Pod") => match (sub, admission.operation) {
             ("", Operation::Create) => {
                 let key = keys::object_of("", "nodes", "", node);
-                let own = admission.state.read_key(&key, Fresh::Linearizable).await?.map(|found| found.decode());
+                let own =
+                    admission.chain.context.read_key(&key, Fresh::Linearizable).await?.map(|found| found.decode());
                 mirror_pod(node, object, own.as_ref().map(meta::uid))
             }
             (_, Operation::Delete) => on_node(node, old, "delete pods"),

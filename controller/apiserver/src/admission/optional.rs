@@ -1,15 +1,11 @@
 //! Rules that hold only where the server's options ask for them, with the names that they have for a kube-apiserver: `AlwaysPullImages`, `ExtendedResourceToleration`,
 //! `PodNodeSelector`. Source: Kubernetes documentation, "Admission Controllers Reference".
 
-use super::{Admission, Operation};
 use crate::settings;
-use crate::storage::keys;
-use crate::storage::read::Fresh;
 use anyhow::Context as _;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use skiff_api::meta;
-use skiff_api::status::Status;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -38,8 +34,8 @@ const ALWAYS: [&str; 21] = [
     "ValidatingAdmissionWebhook",
 ];
 /// Where a pod has its containers.
-const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
-const NODE_SELECTOR: &str = "scheduler.alpha.kubernetes.io/node-selector";
+pub(super) const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
+pub(super) const NODE_SELECTOR: &str = "scheduler.alpha.kubernetes.io/node-selector";
 const VERSIONS: [&str; 1] = ["apiserver.config.k8s.io/v1"];
 
 /// What a server is told of such rules.
@@ -57,10 +53,10 @@ type Labels = BTreeMap<String, String>;
 /// What is in force.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Optional {
-    pulls_always: bool,
+    pub(super) pulls_always: bool,
     tolerates_extended: bool,
     /// By namespace what its pods may ask for, and for `clusterDefaultNodeSelector` what they get where their namespace says nothing.
-    node_selectors: Option<BTreeMap<String, Labels>>,
+    pub(super) node_selectors: Option<BTreeMap<String, Labels>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -115,7 +111,7 @@ impl Optional {
     }
 
     /// What holds by itself: no other object is needed. `old` is the pod that changes.
-    fn complete(&self, pod: &mut Value, old: Option<&Value>) {
+    pub(super) fn complete(&self, pod: &mut Value, old: Option<&Value>) {
         if self.pulls_always && brings_image(pod, old) {
             each_container(pod, |container| drop(container.insert("imagePullPolicy".into(), json!("Always"))));
         }
@@ -146,7 +142,7 @@ impl PluginConfiguration {
 }
 
 /// Reads `a=b,c=d`.
-fn labels(text: &str) -> Result<Labels, String> {
+pub(super) fn labels(text: &str) -> Result<Labels, String> {
     let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
     let one = |part: &str| match part.split('=').collect::<Vec<_>>()[..] {
         [key, value] => Ok((key.trim().to_owned(), value.trim().to_owned())),
@@ -156,7 +152,7 @@ fn labels(text: &str) -> Result<Labels, String> {
 }
 
 /// Whether a write brings an image that the pod did not have. Without one there is nothing to pull, and the policy of a pod that is there cannot change.
-fn brings_image(pod: &Value, old: Option<&Value>) -> bool {
+pub(super) fn brings_image(pod: &Value, old: Option<&Value>) -> bool {
     let images = |pod| -> BTreeSet<&str> {
         let containers = CONTAINERS.iter().flat_map(|list| meta::list_at(pod, &["spec", list]));
         containers.map(|container| meta::str_at(container, &["image"])).collect()
@@ -196,7 +192,11 @@ fn tolerate_extended(pod: &mut Value) {
 }
 
 /// Joins what the namespace demands of nodes and what the pod does.
-fn select_nodes(pod: &Value, demanded: &Labels, allowed: &Labels) -> Result<Map<String, Value>, &'static str> {
+pub(super) fn select_nodes(
+    pod: &Value,
+    demanded: &Labels,
+    allowed: &Labels,
+) -> Result<Map<String, Value>, &'static str> {
     let mut own = meta::map_at(pod, &["spec", "nodeSelector"]).cloned().unwrap_or_default();
     if demanded.iter().any(|(key, value)| own.get(key).is_some_and(|own| own != value)) {
         return Err("pod node label selector conflicts with its namespace node label selector");
@@ -207,51 +207,6 @@ fn select_nodes(pod: &Value, demanded: &Labels, allowed: &Labels) -> Result<Map<
         true => Ok(own),
         false => Err("pod node label selector labels conflict with its namespace whitelist"),
     }
-}
-
-/// Completes a pod on its own path.
-pub async fn complete(admission: &Admission<'_>, pod: &mut Value) -> Result<(), Status> {
-    let rules = &admission.state.optional;
-    rules.complete(pod, admission.old);
-    let Some(selectors) = rules.node_selectors.as_ref().filter(|_| admission.operation == Operation::Create) else {
-        return Ok(());
-    };
-    let refuse = |why: &str| admission.forbidden(meta::name(pod), why);
-    let name = admission.call.namespace();
-    let key = keys::object_of("", "namespaces", "", name);
-    let namespace = admission.state.read_key(&key, Fresh::Linearizable).await?.map(|found| found.decode());
-    let said = namespace.as_ref().and_then(|namespace| meta::annotation(namespace, NODE_SELECTOR));
-    let of = |name: &str| selectors.get(name).cloned().unwrap_or_default();
-    let demanded = match said {
-        Some(text) => labels(text).map_err(|why| refuse(&why))?,
-        None => of("clusterDefaultNodeSelector"),
-    };
-    let selector = select_nodes(pod, &demanded, &of(name)).map_err(refuse)?;
-    if !selector.is_empty() && pod["spec"].is_object() {
-        pod["spec"]["nodeSelector"] = Value::Object(selector);
-    }
-    Ok(())
-}
-
-/// Refuses what somebody else changed after it was completed.
-pub fn check(admission: &Admission<'_>, pod: &Value) -> Result<(), Status> {
-    let is_own = admission.call.kind.is("", "Pod") && admission.call.info.subresource.is_empty();
-    let is_asked = admission.state.optional.pulls_always && is_own && admission.operation != Operation::Delete;
-    if !is_asked || !brings_image(pod, admission.old) {
-        return Ok(());
-    }
-    for list in CONTAINERS {
-        for (index, container) in meta::list_at(pod, &["spec", list]).iter().enumerate() {
-            let policy = meta::str_at(container, &["imagePullPolicy"]);
-            if policy != "Always" {
-                let why = format!(
-                    "spec.{list}[{index}].imagePullPolicy: Unsupported value: {policy:?}: supported values: \"Always\""
-                );
-                return Err(admission.forbidden(meta::name(pod), &why));
-            }
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

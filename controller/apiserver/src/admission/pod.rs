@@ -35,9 +35,9 @@ pub async fn service_account(admission: &mut Admission<'_>, pod: &mut Value) -> 
     pod["spec"]["serviceAccount"] = json!(account_name);
     let namespace = admission.call.namespace().to_string();
     let Some(kind) = kinds::by_resource("", "v1", "serviceaccounts") else { return Ok(()) };
-    let mut account = admission.state.read(&kind, &namespace, &account_name, Fresh::Local).await?;
+    let mut account = admission.chain.context.read(&kind, &namespace, &account_name, Fresh::Local).await?;
     if account.is_none() {
-        account = admission.state.read(&kind, &namespace, &account_name, Fresh::Linearizable).await?;
+        account = admission.chain.context.read(&kind, &namespace, &account_name, Fresh::Linearizable).await?;
     }
     let Some(account) = account else {
         let why = format!(
@@ -51,7 +51,7 @@ pub async fn service_account(admission: &mut Admission<'_>, pod: &mut Value) -> 
         .or_else(|| says(&account, &["automountServiceAccountToken"]))
         .unwrap_or(true);
     if automount {
-        mount_token(pod, &admission.state.config.outside);
+        mount_token(pod, &admission.chain.context.config.outside);
     }
     let pull = meta::list_at(&account, &["imagePullSecrets"]);
     if meta::list_at(pod, &["spec", "imagePullSecrets"]).is_empty() && !pull.is_empty() {
@@ -133,7 +133,7 @@ pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<
         (meta::i64_at(class, &["value"]).unwrap_or(0), policy.to_string())
     };
     let (value, policy) = match class.as_str() {
-        "" => match super::classes::default_priority(admission.state).await? {
+        "" => match super::classes::default_priority(&admission.chain.context).await? {
             Some(default) => {
                 pod["spec"]["priorityClassName"] = json!(meta::name(&default));
                 of_class(&default)
@@ -144,7 +144,7 @@ pub async fn priority(admission: &mut Admission<'_>, pod: &mut Value) -> Result<
         "system-cluster-critical" => (2_000_000_000, "PreemptLowerPriority".to_string()),
         name => {
             let key = crate::storage::keys::object_of("scheduling.k8s.io", "priorityclasses", "", name);
-            let Some(found) = admission.state.read_key(&key, Fresh::Linearizable).await? else {
+            let Some(found) = admission.chain.context.read_key(&key, Fresh::Linearizable).await? else {
                 let why = format!("no PriorityClass with name {name} was found");
                 return Err(admission.forbidden(meta::name(pod), &why));
             };

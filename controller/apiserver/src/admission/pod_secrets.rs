@@ -24,9 +24,9 @@ pub async fn check(admission: &Admission<'_>, pod: &Value) -> Result<(), Status>
         mirror_problem(pod).map(String::from)
     } else {
         let key = keys::object_of("", "serviceaccounts", admission.call.namespace(), account);
-        let mut found = admission.state.read_key(&key, Fresh::Local).await?;
+        let mut found = admission.chain.context.read_key(&key, Fresh::Local).await?;
         if found.is_none() {
-            found = admission.state.read_key(&key, Fresh::Linearizable).await?;
+            found = admission.chain.context.read_key(&key, Fresh::Linearizable).await?;
         }
         found.and_then(|account| unlisted_secret(pod, &account.decode()))
     };

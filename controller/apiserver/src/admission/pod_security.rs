@@ -36,7 +36,7 @@ pub async fn check(admission: &mut Admission<'_>, object: &Value) -> Result<(), 
     };
     let Some(template) = template.filter(|_| is_pod || sub.is_empty()) else { return Ok(()) };
     let key = keys::object_of("", "namespaces", "", admission.call.namespace());
-    let Some(namespace) = admission.state.read_key(&key, Fresh::Local).await? else { return Ok(()) };
+    let Some(namespace) = admission.chain.context.read_key(&key, Fresh::Local).await? else { return Ok(()) };
     let namespace = namespace.decode();
     let enforced = Policy::of(&namespace, "enforce");
     let violations = enforced.violations(template);
@@ -75,7 +75,7 @@ async fn raised(admission: &mut Admission<'_>, old: &Value, new: &Value) -> Resu
         return Ok(());
     }
     let name = meta::name(new).to_string();
-    let pods = admission.state.scan(&format!("{}{name}/", keys::prefix_of("", "pods"))).await?;
+    let pods = admission.chain.context.scan(&format!("{}{name}/", keys::prefix_of("", "pods"))).await?;
     // Pods with the same faults are told together, under the first one's name.
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
     for kv in pods.kvs.iter().take(PODS_MAX) {

@@ -1,7 +1,7 @@
 //! ResourceQuotas of the namespace: what a write uses is noted in the same transaction, or the write is refused.
 
 use crate::call::Call;
-use crate::state::State;
+use crate::context::Context;
 use crate::storage::encode::Stored;
 use crate::storage::keys;
 use crate::verbs::commit::Put;
@@ -23,20 +23,20 @@ fn asked<'o>(call: &Call, new: &'o Value) -> Cow<'o, Value> {
 }
 
 /// The quotas as they are after this write; `old` is None for a create.
-pub async fn charge(state: &State, call: &Call, new: &Value, old: Option<&Value>) -> Result<Vec<Put>, Status> {
+pub async fn charge(context: &Context, call: &Call, new: &Value, old: Option<&Value>) -> Result<Vec<Put>, Status> {
     let namespace = call.key_namespace();
     let main = matches!(call.info.subresource.as_str(), "" | "resize");
     // What exists changes its use only where it can grow.
     if namespace.is_empty() || !main || old.is_some() && !call.kind.rules.usage_grows() {
         return Ok(Vec::new());
     }
-    let found = state.scan(&format!("{}{namespace}/", keys::prefix_of("", "resourcequotas"))).await?;
+    let found = context.scan(&format!("{}{namespace}/", keys::prefix_of("", "resourcequotas"))).await?;
     let new = &*asked(call, new);
     let mut puts = Vec::new();
     for kv in &found.kvs {
         let Ok(held) = serde_json::from_slice::<Value>(&kv.value) else { continue };
         let charged = quota::charge(&held, &call.kind, new, old)
-            .map_err(|why| Status::forbidden(&call.kind.group, &call.kind.plural, meta::name(new), &why))?;
+            .map_err(|why| Status::forbidden(&call.kind.group, &call.kind.plural, meta::name(new), &why.0))?;
         if let Some(charged) = charged.filter(|_| !skiff_api::bug!("quota_not_charged")) {
             puts.push(Put {
                 key: String::from_utf8_lossy(&kv.key).into_owned(),

@@ -1,10 +1,10 @@
 //! A connection to the server behind an APIService, and small questions of this server's own over it.
 
+use super::Aggregator;
 use crate::auth::remote;
 use crate::auth::user::{MASTERS, UserInfo};
 use crate::reach::{Connection, Place};
 use crate::relay;
-use crate::state::State;
 use axum::body::Body;
 use bytes::Bytes;
 use http::header::{ACCEPT, HOST, HeaderValue};
@@ -36,9 +36,9 @@ fn system_roots() -> Result<String, String> {
 }
 
 /// Connects, and shows that it is a server of this cluster that asks.
-pub async fn connect(state: &State, service: &ApiService) -> Result<Connection, String> {
+pub async fn connect(aggregator: &Aggregator, service: &ApiService) -> Result<Connection, String> {
     let behind = service.behind.as_ref().ok_or("this server answers for the group itself")?;
-    let shown = state.front_proxy.shown(&state.store).await.map_err(|status| status.message)?;
+    let shown = aggregator.front_proxy.shown(&aggregator.context.store).await.map_err(|status| status.message)?;
     let config = match (service.is_unchecked, service.ca.as_str()) {
         (true, _) => skiff_identity::client_of_anyone(Some(&shown.own)),
         (false, "") => skiff_identity::Trust::new(&system_roots()?)
@@ -54,14 +54,19 @@ pub async fn connect(state: &State, service: &ApiService) -> Result<Connection, 
         name: behind.name.clone(),
         port: behind.port.to_string(),
     };
-    let connection = state.reach.dial(&place).await.map_err(|status| status.message)?;
+    let connection = aggregator.reach.dial(&place).await.map_err(|status| status.message)?;
     relay::secure(connection, config, name).await
 }
 
 /// Asks for a document, as somebody who may see everything.
-pub async fn get(state: &State, service: &ApiService, path: &str, accept: &'static str) -> Result<Bytes, String> {
+pub async fn get(
+    aggregator: &Aggregator,
+    service: &ApiService,
+    path: &str,
+    accept: &'static str,
+) -> Result<Bytes, String> {
     let user = UserInfo::new("system:kube-aggregator", [MASTERS]);
-    send(state, service, &user, (Method::GET, path), accept).await
+    send(aggregator, service, &user, (Method::GET, path), accept).await
 }
 
 /// Sends a request without a body in the name of a user, and gives what it is answered with.
@@ -69,7 +74,7 @@ pub async fn get(state: &State, service: &ApiService, path: &str, accept: &'stat
 /// # Errors
 /// Any answer but a 200.
 pub async fn send(
-    state: &State,
+    aggregator: &Aggregator,
     service: &ApiService,
     user: &UserInfo,
     (method, path): (Method, &str),
@@ -84,7 +89,7 @@ pub async fn send(
         let host = service.behind.as_ref().map(host).unwrap_or_default();
         headers.insert(HOST, HeaderValue::from_str(&host).map_err(|error| error.to_string())?);
         remote::write(headers, user)?;
-        let answer = relay::exchange(connect(state, service).await?, request).await?;
+        let answer = relay::exchange(connect(aggregator, service).await?, request).await?;
         if answer.status() != StatusCode::OK {
             return Err(format!("bad status from {}: {}", url(), answer.status().as_u16()));
         }

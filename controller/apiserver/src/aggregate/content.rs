@@ -1,9 +1,9 @@
 //! What other servers keep in a namespace goes before the namespace does: nobody could reach it afterwards, and it would be there again with the next one of that name.
 
+use super::Aggregator;
 use super::ask;
 use super::survey::elsewhere;
 use crate::auth::user::UserInfo;
-use crate::state::State;
 use futures_util::future::try_join_all;
 use http::Method;
 use serde_json::Value;
@@ -18,15 +18,15 @@ const TOGETHER: usize = 500;
 ///
 /// # Errors
 /// Something is left, or a server does not say what it has: the namespace has to wait for it, as upstream.
-pub async fn delete_content(state: &State, user: &UserInfo, namespace: &str) -> Result<(), Status> {
-    let all = elsewhere(state).await;
+pub async fn delete_content(aggregator: &Aggregator, user: &UserInfo, namespace: &str) -> Result<(), Status> {
+    let all = elsewhere(aggregator).await;
     let emptied = all.iter().map(|other| async move {
         let service = &other.service;
         let unknown = || format!("what {} has is not known, as its server does not answer", service.path());
         let document = other.document.as_ref().ok_or_else(unknown)?;
         for resource in document.resources.iter().filter(|resource| is_deletable(resource)) {
             let path = format!("{}/namespaces/{namespace}/{}", service.path(), meta::str_at(resource, &["resource"]));
-            empty(state, service, user, &path, has(resource, "deletecollection")).await?;
+            empty(aggregator, service, user, &path, has(resource, "deletecollection")).await?;
         }
         Ok::<_, String>(())
     });
@@ -46,13 +46,14 @@ fn has(resource: &Value, verb: &str) -> bool {
 
 /// Deletes what is at a path: all at once, where that can be asked for.
 async fn empty(
-    state: &State,
+    aggregator: &Aggregator,
     service: &ApiService,
     user: &UserInfo,
     path: &str,
     is_at_once: bool,
 ) -> Result<(), String> {
-    let send = async |method, path: &str| ask::send(state, service, user, (method, path), "application/json").await;
+    let send =
+        async |method, path: &str| ask::send(aggregator, service, user, (method, path), "application/json").await;
     let left = async || {
         let listed = send(Method::GET, &format!("{path}?limit={TOGETHER}")).await?;
         let listed: Value = serde_json::from_slice(&listed).map_err(|error| format!("{path}: {error}"))?;

@@ -1,8 +1,8 @@
 //! Figures that other servers have, and sizes of objects, as autoscalers need them. Asked by the server that leads, for as long as somebody needs them.
 
+use super::Aggregator;
 use super::ask;
 use crate::client::Client;
-use crate::state::State;
 use futures_util::StreamExt as _;
 use futures_util::stream;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -23,17 +23,17 @@ const AT_ONCE: usize = 16;
 const OTHERS: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Asks all of them, and notes each answer when it comes: one server that is slow holds up nobody who needs another. What is not asked any more is forgotten.
-pub async fn ask_all(state: &Arc<State>, client: &Client, questions: BTreeSet<Question>) {
+pub async fn ask_all(aggregator: &Arc<Aggregator>, client: &Client, questions: BTreeSet<Question>) {
     let note = |change: &mut dyn FnMut(&mut Answers)| {
-        change(&mut state.answers.write().unwrap_or_else(PoisonError::into_inner));
+        change(&mut aggregator.answers.write().unwrap_or_else(PoisonError::into_inner));
     };
     note(&mut |answers| {
         let kept = answers.iter().filter(|(question, _)| questions.contains(question));
         *answers = kept.map(|(question, told)| (question.clone(), told.clone())).collect();
     });
     let one = |question: Question| async move {
-        let at = state.now();
-        let answer = answer(state, client, &question).await;
+        let at = aggregator.context.now();
+        let answer = answer(aggregator, client, &question).await;
         (question, Outcome { at, answer })
     };
     let mut told = stream::iter(questions.clone()).map(one).buffer_unordered(AT_ONCE);
@@ -42,11 +42,11 @@ pub async fn ask_all(state: &Arc<State>, client: &Client, questions: BTreeSet<Qu
     }
 }
 
-async fn answer(state: &State, client: &Client, question: &Question) -> Result<Answer, String> {
+async fn answer(aggregator: &Aggregator, client: &Client, question: &Question) -> Result<Answer, String> {
     let namespace = question.namespace.as_str();
     match &question.about {
         About::Scale { of } => {
-            let kind = kind_of(state, of)?;
+            let kind = kind_of(aggregator, of)?;
             let (group, plural) = kind.store_resource();
             let resource = Resource::new(group, &kind.version, plural);
             let scale = client.get_below(&kind, namespace, &of.name, "scale").await.map_err(|status| status.message)?;
@@ -55,22 +55,22 @@ async fn answer(state: &State, client: &Client, question: &Question) -> Result<A
         About::Pods { selector, series } => {
             let path = format!("/namespaces/{namespace}/pods/*/{}", escaped(&series.name));
             let query = [("labelSelector", selector), ("metricLabelSelector", &series.selector)];
-            figures(state, CUSTOM, series, &path, &query).await
+            figures(aggregator, CUSTOM, series, &path, &query).await
         }
         About::Object { of, series } => {
-            let path = path_of(&*kind_of(state, of)?, namespace, &of.name, series);
-            figures(state, CUSTOM, series, &path, &[("metricLabelSelector", &series.selector)]).await
+            let path = path_of(&*kind_of(aggregator, of)?, namespace, &of.name, series);
+            figures(aggregator, CUSTOM, series, &path, &[("metricLabelSelector", &series.selector)]).await
         }
         About::External { series } => {
             let path = format!("/namespaces/{namespace}/{}", escaped(&series.name));
-            figures(state, EXTERNAL, series, &path, &[("labelSelector", &series.selector)]).await
+            figures(aggregator, EXTERNAL, series, &path, &[("labelSelector", &series.selector)]).await
         }
     }
 }
 
-fn kind_of(state: &State, of: &Reference) -> Result<Arc<Kind>, String> {
+fn kind_of(aggregator: &Aggregator, of: &Reference) -> Result<Arc<Kind>, String> {
     let (group, version) = split_api_version(&of.api_version);
-    let kind = state.kinds().by_kind(group, if version.is_empty() { "v1" } else { version }, &of.kind);
+    let kind = aggregator.context.kinds().by_kind(group, if version.is_empty() { "v1" } else { version }, &of.kind);
     kind.ok_or_else(|| format!("no matches for kind {:?} in version {:?}", of.kind, of.api_version))
 }
 
@@ -91,14 +91,14 @@ fn escaped(text: &str) -> String {
 }
 
 async fn figures(
-    state: &State,
+    aggregator: &Aggregator,
     group: &str,
     series: &Series,
     path: &str,
     query: &[(&str, &String)],
 ) -> Result<Answer, String> {
     let failed = |why: String| format!("unable to get metric {}: {why}", series.name);
-    let services = state.services.elsewhere();
+    let services = aggregator.services.elsewhere();
     let of_group = services.iter().filter(|service| service.group == group);
     // The newest of those that answer.
     let service: &Arc<ApiService> = of_group
@@ -111,9 +111,9 @@ async fn figures(
     let query: Vec<_> = query.map(|(name, value)| format!("{name}={}", escaped(value))).collect();
     let mark = if query.is_empty() { "" } else { "?" };
     let path = format!("{}{path}{mark}{}", service.path(), query.join("&"));
-    let bytes = ask::get(state, service, &path, "application/json").await.map_err(failed)?;
+    let bytes = ask::get(aggregator, service, &path, "application/json").await.map_err(failed)?;
     let list = serde_json::from_slice(&bytes).map_err(|error| failed(format!("{path}: {error}")))?;
-    Answer::figures(&list).map_err(failed)
+    Answer::figures(&list).map_err(|error| failed(error.0))
 }
 
 #[cfg(test)]

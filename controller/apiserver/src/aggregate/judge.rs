@@ -86,7 +86,7 @@ async fn look(client: &Client, service: &ApiService) -> Result<Verdict, Status> 
         return Ok(missing);
     }
     let path = service.path();
-    let attempt = || ask::get(state, service, &path, "application/json");
+    let attempt = || ask::get(&state.aggregator, service, &path, "application/json");
     if attempt().await.is_ok() {
         return Ok(Verdict::passed());
     }

@@ -38,7 +38,7 @@ async fn ensure(client: &Client, kind: &Kind, service: Value) -> Result<(), Stat
 pub async fn keep(client: Client) {
     let state = client.state.clone();
     let mut leadership = state.store.store().leadership();
-    let (mut services, mut definitions) = (state.services.changes(), state.definitions.changes());
+    let (mut services, mut definitions) = (state.aggregator.services.changes(), state.definitions.changes());
     let (mut judges, mut again) = (Judges::default(), AGAIN_MIN);
     loop {
         let leading = leadership.borrow_and_update().clone();
@@ -48,7 +48,7 @@ pub async fn keep(client: Client) {
         let mut is_well = is_ready;
         if is_ready && leading.is_leader() {
             let client = client.fenced(leading.term);
-            judges.attend(&client, leading.term, state.services.elsewhere());
+            judges.attend(&client, leading.term, state.aggregator.services.elsewhere());
             is_well = write(&client).await;
         } else {
             judges = Judges::default();
@@ -86,7 +86,7 @@ async fn follow_definitions(client: &Client) -> Result<(), Status> {
     state.definitions.reach_local(&state.store).await?;
     let is_defined = |service: &Value| meta::label(service, aggregation::MANAGED) == Some("true");
     let wanted: Vec<Value> = aggregation::own(&state.kinds()).into_iter().filter(is_defined).collect();
-    let there = state.services.all();
+    let there = state.aggregator.services.all();
     for service in &wanted {
         if !there.iter().any(|known| known.name == meta::name(service)) {
             ensure(client, &kind, service.clone()).await?;
@@ -105,7 +105,7 @@ async fn follow_definitions(client: &Client) -> Result<(), Status> {
 /// Extension servers read here whose certificates are users', and whose are front proxies'.
 async fn publish_trust(client: &Client, trust: &Trust) -> Result<(), Status> {
     let state = &client.state;
-    let shown = state.front_proxy.shown(&state.store).await?;
+    let shown = state.aggregator.front_proxy.shown(&state.store).await?;
     let list = |name: &str| json!([name]).to_string();
     let data = json!({
         "client-ca-file": trust.pem(),

@@ -13,6 +13,7 @@
 //!
 //! What an APIService means is decided in [`skiff_api::aggregation`].
 
+mod aggregator;
 mod ask;
 mod content;
 mod documents;
@@ -24,6 +25,7 @@ mod pass;
 mod survey;
 mod table;
 
+pub use aggregator::Aggregator;
 pub use content::delete_content;
 pub use documents::{Documents, Elsewhere};
 pub use figures::ask_all;

@@ -1,5 +1,6 @@
 //! A client's request, passed on to the server that answers for its group, with the name of who asks.
 
+use super::Aggregator;
 use super::ask::{self, host};
 use crate::auth::remote;
 use crate::auth::user::UserInfo;
@@ -7,7 +8,6 @@ use crate::gate::PeerSource;
 use crate::http::request::RequestInfo;
 use crate::http::respond;
 use crate::relay;
-use crate::state::State;
 use axum::body::Body;
 use axum::response::Response;
 use http::header::{HOST, HeaderValue};
@@ -17,30 +17,30 @@ use skiff_api::status::Status;
 use std::sync::Arc;
 
 /// Who answers a request in the place of this server.
-pub async fn who(state: &State, info: &RequestInfo) -> Result<Option<Arc<ApiService>>, Status> {
+pub async fn who(aggregator: &Aggregator, info: &RequestInfo) -> Result<Option<Arc<ApiService>>, Status> {
     let look = || match info.is_resource {
-        true => state.services.who(&info.group, &info.version),
-        false => state.services.who_by_path(&info.path),
+        true => aggregator.services.who(&info.group, &info.version),
+        false => aggregator.services.who_by_path(&info.path),
     };
     let found = look();
     let is_settled = match &found {
         Some(service) => service.is_available,
-        None => !info.is_resource || state.kinds().has_group(&info.group, &info.version),
+        None => !info.is_resource || aggregator.context.kinds().has_group(&info.group, &info.version),
     };
     if is_settled {
         return Ok(found);
     }
     // It may have come, or have begun to answer, a moment ago: whoever saw that can use it.
-    state.services.reach(&state.store).await?;
+    aggregator.services.reach(&aggregator.context.store).await?;
     Ok(look())
 }
 
 /// The request has been authorized: what its user may do there is for the other server to say, which asks this one.
-pub async fn pass(state: &State, service: &ApiService, user: &UserInfo, request: Request<Body>) -> Response {
+pub async fn pass(aggregator: &Aggregator, service: &ApiService, user: &UserInfo, request: Request<Body>) -> Response {
     if !service.is_available {
         return unavailable("service unavailable");
     }
-    match exchange(state, service, user, request).await {
+    match exchange(aggregator, service, user, request).await {
         Ok(answer) => answer,
         Err(why) => {
             tracing::debug!(service = service.name, "a request was not passed on: {why}");
@@ -55,7 +55,7 @@ fn unavailable(why: &str) -> Response {
 }
 
 async fn exchange(
-    state: &State,
+    aggregator: &Aggregator,
     service: &ApiService,
     user: &UserInfo,
     request: Request<Body>,
@@ -69,7 +69,7 @@ async fn exchange(
     parts.headers = headers;
     parts.uri = parts.uri.path_and_query().cloned().map_or_else(Uri::default, Uri::from);
     parts.version = http::Version::HTTP_11;
-    let connection = ask::connect(state, service).await?;
+    let connection = ask::connect(aggregator, service).await?;
     let mut answer = relay::exchange(connection, Request::from_parts(parts, body)).await?;
     let is_upgraded = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
     relay::answered(answer.headers_mut(), is_upgraded);

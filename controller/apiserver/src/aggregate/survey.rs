@@ -1,9 +1,9 @@
 //! Other servers are asked what they have: which resources there are, and where their OpenAPI documents are. Now and then, so that clients need not wait for them.
 
+use super::Aggregator;
 use super::ask;
 use super::documents::{Document, Elsewhere, Kept};
 use crate::endpoints;
-use crate::state::State;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use skiff_api::aggregation::{self, ApiService};
@@ -18,16 +18,16 @@ const AGAIN: Duration = Duration::from_secs(5);
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Asks whenever the APIServices change, and now and then, for as long as the process lives.
-pub async fn keep_documents(state: Arc<State>) {
-    let mut changes = state.services.changes();
+pub async fn keep_documents(aggregator: Arc<Aggregator>) {
+    let mut changes = aggregator.services.changes();
     loop {
         changes.mark_unchanged();
-        let available = state.services.elsewhere().into_iter().filter(|service| service.is_available);
-        let asked = available.map(|service| load(&state, service));
+        let available = aggregator.services.elsewhere().into_iter().filter(|service| service.is_available);
+        let asked = available.map(|service| load(&aggregator, service));
         let fresh: Kept = join_all(asked).await.into_iter().collect();
         let is_idle = fresh.is_empty();
         let wait = if fresh.values().all(Option::is_some) { EVERY } else { AGAIN };
-        state.documents.replace(fresh);
+        aggregator.documents.replace(fresh);
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(wait), if !is_idle => {}
@@ -37,23 +37,23 @@ pub async fn keep_documents(state: Arc<State>) {
 
 /// All that others answer. Who was found to be available a moment ago, and not asked yet, is asked now: whoever saw that it is can use it. Who does not answer is
 /// waited for once, and not for long.
-pub async fn elsewhere(state: &State) -> Vec<Elsewhere> {
+pub async fn elsewhere(aggregator: &Aggregator) -> Vec<Elsewhere> {
     let one = |service: Arc<ApiService>| async move {
-        let document = match state.documents.known(&service) {
+        let document = match aggregator.documents.known(&service) {
             Some(document) => document,
             None if !service.is_available => None,
             None => {
-                let asked = tokio::time::timeout(WAIT_MAX, load(state, service.clone())).await;
-                state.documents.learn(&service, asked.ok().and_then(|(_, document)| document))
+                let asked = tokio::time::timeout(WAIT_MAX, load(aggregator, service.clone())).await;
+                aggregator.documents.learn(&service, asked.ok().and_then(|(_, document)| document))
             }
         };
         Elsewhere { service, document }
     };
-    join_all(state.services.elsewhere().into_iter().map(one)).await
+    join_all(aggregator.services.elsewhere().into_iter().map(one)).await
 }
 
-async fn load(state: &State, service: Arc<ApiService>) -> (String, Option<Arc<Document>>) {
-    let document = match ask_for(state, &service).await {
+async fn load(aggregator: &Aggregator, service: Arc<ApiService>) -> (String, Option<Arc<Document>>) {
+    let document = match ask_for(aggregator, &service).await {
         Ok(document) => Some(Arc::new(document)),
         Err(why) => {
             tracing::debug!(service = service.name, "what it has is not known: {why}");
@@ -63,17 +63,17 @@ async fn load(state: &State, service: Arc<ApiService>) -> (String, Option<Arc<Do
     (service.name.clone(), document)
 }
 
-async fn json_of(state: &State, service: &ApiService, path: &str) -> Result<Value, String> {
-    let bytes = ask::get(state, service, path, "application/json").await?;
+async fn json_of(aggregator: &Aggregator, service: &ApiService, path: &str) -> Result<Value, String> {
+    let bytes = ask::get(aggregator, service, path, "application/json").await?;
     serde_json::from_slice(&bytes).map_err(|error| format!("{path}: {error}"))
 }
 
-async fn ask_for(state: &State, service: &ApiService) -> Result<Document, String> {
+async fn ask_for(aggregator: &Aggregator, service: &ApiService) -> Result<Document, String> {
     let path = service.path();
     let (listed, v3, v2) = tokio::join!(
-        json_of(state, service, &path),
-        json_of(state, service, "/openapi/v3"),
-        json_of(state, service, "/openapi/v2"),
+        json_of(aggregator, service, &path),
+        json_of(aggregator, service, "/openapi/v3"),
+        json_of(aggregator, service, "/openapi/v2"),
     );
     let resources = aggregation::entries(&listed?, &service.group, &service.version);
     // An older server has no document of version 3, and a small one none at all.

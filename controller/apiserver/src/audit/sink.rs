@@ -11,7 +11,7 @@ use crate::http::request::RequestInfo;
 use crate::reach::Followed;
 use crate::settings;
 use bytes::Bytes;
-use std::fmt::Write as _;
+use skiff_daemon::metrics::{self, labels};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -86,15 +86,12 @@ impl Audit {
 
     /// What is counted, by upstream's names, in the Prometheus text format.
     pub fn metrics(&self) -> String {
-        let mut out = String::from("# TYPE apiserver_audit_event_total counter\n");
-        let _ = writeln!(out, "apiserver_audit_event_total {}", self.0.events.load(Ordering::Relaxed));
-        out.push_str(
-            "# HELP apiserver_audit_error_total Events that were lost.\n# TYPE apiserver_audit_error_total counter\n",
-        );
-        for queue in [&self.0.log, &self.0.hook].into_iter().flatten() {
-            let lost = queue.lost();
-            let _ = writeln!(out, "apiserver_audit_error_total{{plugin=\"{}\"}} {}", lost.backend(), lost.count());
-        }
-        out
+        let lost = [&self.0.log, &self.0.hook].into_iter().flatten().map(|queue| queue.lost());
+        let lost = lost.map(|lost| (labels(&[("plugin", lost.backend())]), lost.count() as f64));
+        metrics::single(
+            "apiserver_audit_event_total",
+            "Audit events generated.",
+            self.0.events.load(Ordering::Relaxed) as f64,
+        ) + &metrics::family("apiserver_audit_error_total", "Audit events that were lost.", lost)
     }
 }

@@ -2,8 +2,12 @@
 //! webhook knows.
 
 use super::jwt;
+use super::oidc::{Issuers, Trusted};
+use super::token_file::TokenFile;
 use super::user::{AUTHENTICATED, UserInfo};
-use crate::state::State;
+use super::webhooks::TokenWebhook;
+use crate::context::Context;
+use crate::reach::Reach;
 use crate::storage::keys;
 use crate::storage::read::Fresh;
 use base64::Engine;
@@ -12,13 +16,36 @@ use jiff::Timestamp;
 use serde_json::Value;
 use skiff_api::meta;
 use skiff_api::status::Status;
+use std::sync::Arc;
+
+/// The sources of identity besides client certificates and the cluster's own tokens.
+pub struct Authenticator {
+    context: Arc<Context>,
+    reach: Reach,
+    token_file: TokenFile,
+    issuers: Issuers,
+    token_webhook: Option<TokenWebhook>,
+}
+
+impl Authenticator {
+    /// Loads the configuration and starts fetching the keys of OIDC issuers.
+    pub fn start(context: Arc<Context>, reach: Reach) -> anyhow::Result<Authenticator> {
+        let config = &context.config;
+        let token_file = config.token_file.as_deref().map(TokenFile::load).transpose()?.unwrap_or_default();
+        let trusted = Trusted::load(config)?;
+        let token_webhook = TokenWebhook::load(&config.sign_in)?;
+        let issuers = Issuers::default();
+        issuers.keep(config, trusted);
+        Ok(Authenticator { context, reach, token_file, issuers, token_webhook })
+    }
+}
 
 /// The subprotocol by which browsers send a token: `base64url.bearer.authorization.k8s.io.TOKEN`.
 const WEBSOCKET_TOKEN: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// Who sent this request. `certificate` is the user of a client certificate that TLS has verified; `path` is what is asked for, on which it may depend whether strangers are let in.
 pub async fn authenticate(
-    state: &State,
+    auth: &Authenticator,
     headers: &HeaderMap,
     certificate: Option<&UserInfo>,
     path: &str,
@@ -28,15 +55,15 @@ pub async fn authenticate(
     }
     match bearer(headers) {
         Some(token) => {
-            let (user, audiences) = user_of_token(state, &token).await?.ok_or_else(Status::unauthorized)?;
+            let (user, audiences) = user_of_token(auth, &token).await?.ok_or_else(Status::unauthorized)?;
             // A token that was made for somebody else is no key here, however well signed.
-            let ours = default_audiences(state);
+            let ours = default_audiences(auth);
             match audiences.iter().any(|audience| ours.contains(audience)) {
                 true => Ok(user),
                 false => Err(Status::unauthorized()),
             }
         }
-        None if state.config.anonymous && state.issuers.lets_strangers_in(path) => Ok(UserInfo::anonymous()),
+        None if auth.context.config.anonymous && auth.issuers.lets_strangers_in(path) => Ok(UserInfo::anonymous()),
         None => Err(Status::unauthorized()),
     }
 }
@@ -53,18 +80,18 @@ fn bearer(headers: &HeaderMap) -> Option<String> {
 }
 
 /// The user of a token, with the audiences that the token is for; None when no one knows it.
-pub async fn user_of_token(state: &State, token: &str) -> Result<Option<(UserInfo, Vec<String>)>, Status> {
-    if let Some(user) = state.token_file.user(token) {
-        return Ok(Some((user.clone(), default_audiences(state))));
+pub async fn user_of_token(auth: &Authenticator, token: &str) -> Result<Option<(UserInfo, Vec<String>)>, Status> {
+    if let Some(user) = auth.token_file.user(token) {
+        return Ok(Some((user.clone(), default_audiences(auth))));
     }
-    if state.config.tokens.is_mine(token) {
-        return account_of_token(state, token).await;
+    if auth.context.config.tokens.is_mine(token) {
+        return account_of_token(auth, token).await;
     }
-    let ours = default_audiences(state);
-    if let Some(user) = bootstrap_user(state, token).await? {
+    let ours = default_audiences(auth);
+    if let Some(user) = bootstrap_user(auth, token).await? {
         return Ok(Some((user, ours)));
     }
-    match state.issuers.user(token, state.now().as_second()).await {
+    match auth.issuers.user(token, auth.context.now().as_second()).await {
         Some(Ok(user)) => return Ok(Some((user, ours))),
         Some(Err(why)) => {
             tracing::debug!(%why, "a token of a trusted issuer is not taken");
@@ -72,23 +99,23 @@ pub async fn user_of_token(state: &State, token: &str) -> Result<Option<(UserInf
         }
         None => {}
     }
-    match &state.token_webhook {
-        Some(webhook) => Ok(webhook.user(&state.reach, token, &ours).await),
+    match &auth.token_webhook {
+        Some(webhook) => Ok(webhook.user(&auth.reach, token, &ours).await),
         None => Ok(None),
     }
 }
 
 /// What tokens are for when they do not say.
-pub fn default_audiences(state: &State) -> Vec<String> {
-    match state.config.audiences.is_empty() {
-        true => vec![state.config.tokens.issuer().to_string()],
-        false => state.config.audiences.clone(),
+pub fn default_audiences(auth: &Authenticator) -> Vec<String> {
+    match auth.context.config.audiences.is_empty() {
+        true => vec![auth.context.config.tokens.issuer().to_string()],
+        false => auth.context.config.audiences.clone(),
     }
 }
 
 /// A service account token is good while its account, and the pod or secret it is bound to, are the same as then.
-async fn account_of_token(state: &State, token: &str) -> Result<Option<(UserInfo, Vec<String>)>, Status> {
-    let claims = match state.config.tokens.verify(token, state.now().as_second()) {
+async fn account_of_token(auth: &Authenticator, token: &str) -> Result<Option<(UserInfo, Vec<String>)>, Status> {
+    let claims = match auth.context.config.tokens.verify(token, auth.context.now().as_second()) {
         Ok(claims) => claims,
         Err(
             jwt::TokenError::Malformed
@@ -110,12 +137,12 @@ async fn account_of_token(state: &State, token: &str) -> Result<Option<(UserInfo
         return Ok(None);
     }
     let account = keys::object_of("", "serviceaccounts", &namespace, &name);
-    if !is_same(state, &account, &uid).await? {
+    if !is_same(auth, &account, &uid).await? {
         return Ok(None);
     }
     for (claim, resource) in [("pod", "pods"), ("secret", "secrets")] {
         let (bound, bound_uid) = (private(&[claim, "name"]), private(&[claim, "uid"]));
-        if !bound.is_empty() && !is_same(state, &keys::object_of("", resource, &namespace, &bound), &bound_uid).await? {
+        if !bound.is_empty() && !is_same(auth, &keys::object_of("", resource, &namespace, &bound), &bound_uid).await? {
             return Ok(None);
         }
     }
@@ -134,21 +161,21 @@ async fn account_of_token(state: &State, token: &str) -> Result<Option<(UserInfo
     let audiences = match claims.get("aud") {
         Some(Value::Array(list)) => list.iter().filter_map(Value::as_str).map(String::from).collect(),
         Some(Value::String(one)) => vec![one.clone()],
-        _ => default_audiences(state),
+        _ => default_audiences(auth),
     };
     Ok(Some((user, audiences)))
 }
 
-async fn is_same(state: &State, key: &str, uid: &str) -> Result<bool, Status> {
-    let mut found = state.read_key(key, Fresh::Local).await?;
+async fn is_same(auth: &Authenticator, key: &str, uid: &str) -> Result<bool, Status> {
+    let mut found = auth.context.read_key(key, Fresh::Local).await?;
     if found.is_none() {
-        found = state.read_key(key, Fresh::Linearizable).await?;
+        found = auth.context.read_key(key, Fresh::Linearizable).await?;
     }
     Ok(found.is_some_and(|f| meta::uid(&f.decode()) == uid))
 }
 
 /// Tokens of the form `abcdef.0123456789abcdef`, kept in secrets of `kube-system` until they expire.
-async fn bootstrap_user(state: &State, token: &str) -> Result<Option<UserInfo>, Status> {
+async fn bootstrap_user(auth: &Authenticator, token: &str) -> Result<Option<UserInfo>, Status> {
     let Some((id, secret)) = token.split_once('.') else { return Ok(None) };
     let fits = |text: &str, len: usize| {
         text.len() == len && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit())
@@ -157,14 +184,14 @@ async fn bootstrap_user(state: &State, token: &str) -> Result<Option<UserInfo>, 
         return Ok(None);
     }
     let key = keys::object_of("", "secrets", "kube-system", &format!("bootstrap-token-{id}"));
-    let Some(found) = state.read_key(&key, Fresh::Linearizable).await? else { return Ok(None) };
+    let Some(found) = auth.context.read_key(&key, Fresh::Linearizable).await? else { return Ok(None) };
     let object = found.decode();
     let data = |name: &str| {
         let encoded = meta::str_at(&object, &["data", name]);
         let bytes = skiff_api::base64::decode(encoded).unwrap_or_default();
         String::from_utf8(bytes).unwrap_or_default()
     };
-    let expired = is_over(&object, state.now());
+    let expired = is_over(&object, auth.context.now());
     let usable = meta::str_at(&object, &["type"]) == "bootstrap.kubernetes.io/token"
         && data("token-id") == id
         && same_text(&data("token-secret"), secret)

@@ -4,11 +4,11 @@
 //! these. Source: Kubernetes documentation, "User impersonation".
 
 use super::authorize;
+use super::authorize::AuthorizerChain;
 use super::impersonation_modes::{Demand, Wanted};
 use super::rbac::{Attributes, Decision};
 use super::user::UserInfo;
 use crate::http::request::percent_decode;
-use crate::state::State;
 use http::{HeaderMap, HeaderValue};
 use skiff_api::status::Status;
 use std::collections::BTreeMap;
@@ -45,7 +45,7 @@ impl Wanted {
 
 /// The other user as whom the headers ask to do `request`, where `user` may; None where they ask for nobody.
 pub async fn impersonate(
-    state: &State,
+    chain: &AuthorizerChain,
     user: &UserInfo,
     headers: &HeaderMap,
     request: &Attributes,
@@ -63,10 +63,10 @@ pub async fn impersonate(
         )));
     }
     let mut refusal = None;
-    for mode in state.last_modes.order(&user.name).into_iter().filter(|mode| mode.fits(user, &wanted)) {
-        match allow(state, user, mode.demands(&wanted, request)).await {
+    for mode in chain.last_modes.order(&user.name).into_iter().filter(|mode| mode.fits(user, &wanted)) {
+        match allow(chain, user, mode.demands(&wanted, request)).await {
             Ok(()) => {
-                state.last_modes.acted(&user.name, mode);
+                chain.last_modes.acted(&user.name, mode);
                 return Ok(Some(Other { user: mode.user(wanted), constraint: mode.constraint() }));
             }
             Err(status) => drop(refusal.get_or_insert(status)),
@@ -76,10 +76,10 @@ pub async fn impersonate(
 }
 
 /// Whether the user has all that is demanded; the refusal is that of the first that is not there.
-async fn allow(state: &State, user: &UserInfo, demands: Vec<Demand>) -> Result<(), Status> {
+async fn allow(chain: &AuthorizerChain, user: &UserInfo, demands: Vec<Demand>) -> Result<(), Status> {
     for demand in demands {
         match demand {
-            Demand::Right(right) => authorize::require(state, user, &right).await?,
+            Demand::Right(right) => authorize::require(chain, user, &right).await?,
             Demand::Never(what, why) => authorize::enforce(Decision::Deny(why), user, &what)?,
         }
     }

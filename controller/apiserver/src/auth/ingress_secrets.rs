@@ -1,7 +1,7 @@
 //! Which Secrets a node may read because it serves Ingresses: those that hold their certificates. The fleet tells it of the same ones, by the same functions
 //! (`skiff_api::ingress`).
 
-use crate::state::State;
+use crate::context::Context;
 use crate::storage::keys;
 use crate::storage::read::Fresh;
 use skiff_api::ingress;
@@ -10,14 +10,14 @@ use skiff_api::status::Status;
 const GROUP: &str = "networking.k8s.io";
 
 /// Whether a node serves an Ingress whose certificate is in this Secret. Asked where no pod of the node reads it, which is seldom: agents are told, and do not ask.
-pub async fn has_certificate(state: &State, node: &str, namespace: &str, secret: &str) -> Result<bool, Status> {
+pub async fn has_certificate(context: &Context, node: &str, namespace: &str, secret: &str) -> Result<bool, Status> {
     let read = async |group: &str, resource: &str, name: &str| {
-        state.read_key(&keys::object_of(group, resource, "", name), Fresh::Linearizable).await
+        context.read_key(&keys::object_of(group, resource, "", name), Fresh::Linearizable).await
     };
     if !read("", "nodes", node).await?.is_some_and(|node| ingress::node_serves(&node.bytes)) {
         return Ok(false);
     }
-    let all = state.scan(&keys::object_of(GROUP, "ingresses", namespace, "")).await?;
+    let all = context.scan(&keys::object_of(GROUP, "ingresses", namespace, "")).await?;
     for class in all.kvs.iter().filter_map(|kv| ingress::class_with_secret(&kv.value, secret)) {
         let class = read(GROUP, "ingressclasses", &class).await?;
         if class.is_some_and(|class| ingress::is_own_class(&class.bytes)) {

@@ -3,9 +3,10 @@
 //! Source: Kubernetes documentation, "Using Node Authorization", with its selectors (`AuthorizeNodeWithSelectors`). What a node may
 //! write into an object that it may touch is the matter of admission (`crate::admission::node`).
 
+use super::pod_graph::PodGraphCache;
 use super::rbac::Attributes;
 use super::{ingress_secrets, node_volumes};
-use crate::state::State;
+use crate::context::Context;
 use crate::storage::keys;
 use crate::storage::read::Fresh;
 use serde_json::Value;
@@ -23,43 +24,48 @@ enum Rule {
 }
 
 /// Whether the node may; otherwise the reason, empty where there is nothing to say.
-pub async fn decide(state: &State, node: &str, wanted: &Attributes) -> Result<Result<(), String>, Status> {
+pub async fn decide(
+    context: &Context,
+    pods: &PodGraphCache,
+    node: &str,
+    wanted: &Attributes,
+) -> Result<Result<(), String>, Status> {
     let unrelated = || Err(format!("no relationship found between node '{node}' and this object"));
     Ok(match rule(node, wanted) {
         Rule::Yes => Ok(()),
         Rule::No(why) => Err(why),
         Rule::IfUsed(_) if wanted.name.is_empty() => Err("No Object name found".into()),
         Rule::IfUsed("persistentvolumes") => {
-            if uses_volume(state, node, &wanted.name).await? {
+            if uses_volume(context, pods, node, &wanted.name).await? {
                 Ok(())
             } else {
                 unrelated()
             }
         }
-        Rule::IfUsed("volumeattachments") => match node_volumes::has_attachment(state, node, &wanted.name).await? {
+        Rule::IfUsed("volumeattachments") => match node_volumes::has_attachment(context, node, &wanted.name).await? {
             true => Ok(()),
             false => unrelated(),
         },
         Rule::IfUsed(resource) => {
             let (namespace, name) = (&wanted.namespace, &wanted.name);
-            let used = state.pods.uses(&state.store, node, resource, namespace, name).await?
-                || resource == "secrets" && node_volumes::has_secret(state, node, namespace, name).await?
-                || resource == "secrets" && ingress_secrets::has_certificate(state, node, namespace, name).await?;
+            let used = pods.uses(&context.store, node, resource, namespace, name).await?
+                || resource == "secrets" && node_volumes::has_secret(context, pods, node, namespace, name).await?
+                || resource == "secrets" && ingress_secrets::has_certificate(context, node, namespace, name).await?;
             if used { Ok(()) } else { unrelated() }
         }
     })
 }
 
 /// A volume is used by the claim that is bound to it, and both say so.
-async fn uses_volume(state: &State, node: &str, name: &str) -> Result<bool, Status> {
+async fn uses_volume(context: &Context, pods: &PodGraphCache, node: &str, name: &str) -> Result<bool, Status> {
     let read = async |resource: &str, namespace: &str, name: &str| {
-        let found = state.read_key(&keys::object_of("", resource, namespace, name), Fresh::Linearizable).await?;
+        let found = context.read_key(&keys::object_of("", resource, namespace, name), Fresh::Linearizable).await?;
         Ok::<Value, Status>(found.map(|f| f.decode()).unwrap_or_default())
     };
     let volume = read("persistentvolumes", "", name).await?;
     let of = |key: &str| meta::str_at(&volume, &["spec", "claimRef", key]).to_string();
     let (namespace, claim) = (of("namespace"), of("name"));
-    if claim.is_empty() || !state.pods.uses(&state.store, node, "persistentvolumeclaims", &namespace, &claim).await? {
+    if claim.is_empty() || !pods.uses(&context.store, node, "persistentvolumeclaims", &namespace, &claim).await? {
         return Ok(false);
     }
     let bound = read("persistentvolumeclaims", &namespace, &claim).await?;

@@ -12,14 +12,15 @@ pub const EXTRA: &str = "X-Remote-Extra-";
 
 /// A key as a part of a header's name: whatever cannot stand there is escaped.
 fn escaped(key: &str) -> String {
-    let mut out = String::with_capacity(key.len());
-    for byte in key.bytes() {
-        match byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(&byte) {
-            true => out.push(char::from(byte)),
-            false => out.push_str(&format!("%{byte:02x}")),
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(byte);
+    let escape = |byte: u8| {
+        if is_plain(&byte) {
+            char::from(byte).to_string()
+        } else {
+            percent_encoding::percent_encode_byte(byte).to_lowercase()
         }
-    }
-    out
+    };
+    key.bytes().map(escape).collect()
 }
 
 /// Tells who the user is. A name that no header can carry is told to nobody: the request must not go on as somebody else's.

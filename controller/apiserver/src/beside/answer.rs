@@ -81,11 +81,12 @@ impl ApiServer {
         let wanted = service.needs(&request.method, path).map(Attributes::from);
         let verb = request.method.as_str().to_ascii_lowercase();
         let visit = Attributes { verb, path: Some(path.to_owned()), ..Default::default() };
-        let other = impersonate(&self.state, &user, &request.headers, wanted.as_ref().unwrap_or(&visit)).await?;
+        let other =
+            impersonate(&self.state.authorizer, &user, &request.headers, wanted.as_ref().unwrap_or(&visit)).await?;
         other.iter().for_each(|other| told.acts_as(other));
         let user = other.map_or(user, |other| other.user);
         if let Some(wanted) = wanted {
-            let decision = authorize::decide(&self.state, &user, &wanted).await?;
+            let decision = authorize::decide(&self.state.authorizer, &user, &wanted).await?;
             told.decided(&decision);
             authorize::enforce(decision, &user, &wanted)?;
         }
@@ -96,9 +97,9 @@ impl ApiServer {
         let (state, user) = (self.state.clone(), Arc::new(user));
         Arc::new(move |right| {
             let (state, user) = (state.clone(), user.clone());
-            Box::pin(
-                async move { matches!(authorize::decide(&state, &user, &right.into()).await, Ok(Decision::Allow(_))) },
-            )
+            Box::pin(async move {
+                matches!(authorize::decide(&state.authorizer, &user, &right.into()).await, Ok(Decision::Allow(_)))
+            })
         })
     }
 }

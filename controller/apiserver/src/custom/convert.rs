@@ -1,9 +1,11 @@
 //! Objects in the version that is asked for. Kinds whose versions differ by more than their names have a webhook that converts; it is asked here, about many objects at
 //! once, by whoever needs them and by nobody else: one that hangs holds up nobody who does not.
 
+use crate::context::Context;
 use crate::metadata::new_uid;
+use crate::metrics::Metrics;
 use crate::reach::Question;
-use crate::state::State;
+use crate::reach::Reach;
 use crate::storage::encode::Stored;
 use crate::storage::forms;
 use bytes::Bytes;
@@ -11,7 +13,16 @@ use serde_json::{Value, json};
 use skiff_api::custom::{Conversion, conversion_failed};
 use skiff_api::status::Status;
 use skiff_api::{Kind, meta, size};
+use std::sync::Arc;
 use std::time::Instant;
+
+/// The dependencies of calls to conversion webhooks.
+#[derive(Clone)]
+pub struct Converter {
+    pub context: Arc<Context>,
+    pub reach: Reach,
+    pub metrics: Arc<Metrics>,
+}
 
 /// How long an answer is waited for, as upstream.
 const SECONDS_MAX: u64 = 30;
@@ -21,7 +32,7 @@ const SENT_BYTES_MAX: usize = 4 << 20;
 const ANSWER_BYTES_MAX: usize = 8 * SENT_BYTES_MAX;
 
 /// Stored objects in the form of `kind`, in their order.
-pub async fn to_kind(state: &State, kind: &Kind, mut objects: Vec<Stored>) -> Result<Vec<Stored>, Status> {
+pub async fn to_kind(converter: &Converter, kind: &Kind, mut objects: Vec<Stored>) -> Result<Vec<Stored>, Status> {
     let Some(conversion) = kind.rules.conversion() else {
         return Ok(objects.into_iter().map(|object| forms::as_kind(object, kind)).collect());
     };
@@ -40,7 +51,7 @@ pub async fn to_kind(state: &State, kind: &Kind, mut objects: Vec<Stored>) -> Re
     };
     for part in parts(&others, |index| objects[index].bytes.len()) {
         let sent: Vec<Value> = part.iter().map(|index| decode(&objects[*index])).collect();
-        for (index, mut object) in part.iter().zip(ask(state, conversion, &wanted, &sent).await?) {
+        for (index, mut object) in part.iter().zip(ask(converter, conversion, &wanted, &sent).await?) {
             forms::hold(&mut object, kind);
             objects[*index].bytes = Stored::encode(&object, &kind.kind, &wanted);
         }
@@ -49,28 +60,28 @@ pub async fn to_kind(state: &State, kind: &Kind, mut objects: Vec<Stored>) -> Re
 }
 
 /// As [`to_kind`], for one.
-pub async fn one(state: &State, kind: &Kind, object: Stored) -> Result<Stored, Status> {
+pub async fn one(converter: &Converter, kind: &Kind, object: Stored) -> Result<Stored, Status> {
     if kind.rules.conversion().is_none() {
         return Ok(forms::as_kind(object, kind));
     }
-    let mut converted = to_kind(state, kind, vec![object]).await?;
+    let mut converted = to_kind(converter, kind, vec![object]).await?;
     converted.pop().ok_or_else(|| Status::internal_error("a conversion lost its object"))
 }
 
 /// An object that is in another form of its kind, or in this one.
-pub async fn value(state: &State, kind: &Kind, object: &Value) -> Result<Value, Status> {
+pub async fn value(converter: &Converter, kind: &Kind, object: &Value) -> Result<Value, Status> {
     if !object.is_object() || kind.is_version(meta::api_version(object)) {
         return Ok(object.clone());
     }
     let Some(conversion) = kind.rules.conversion() else { return Ok(forms::value_as(object.clone(), kind)) };
-    let converted = ask(state, conversion, &kind.api_version(), std::slice::from_ref(object)).await?.pop();
+    let converted = ask(converter, conversion, &kind.api_version(), std::slice::from_ref(object)).await?.pop();
     let mut converted = converted.unwrap_or_default();
     forms::hold(&mut converted, kind);
     Ok(converted)
 }
 
 /// An object of `kind` as it is written to the store: in the version that its definition names for that.
-pub async fn to_store(state: &State, kind: &Kind, object: &Value) -> Result<Bytes, Status> {
+pub async fn to_store(converter: &Converter, kind: &Kind, object: &Value) -> Result<Bytes, Status> {
     let Some(stored_as) = kind.rules.stored_as().filter(|version| !kind.is_version(version)) else {
         return Ok(Stored::encode(object, &kind.kind, &kind.api_version()));
     };
@@ -79,7 +90,7 @@ pub async fn to_store(state: &State, kind: &Kind, object: &Value) -> Result<Byte
         Some(conversion) => {
             converted["apiVersion"] = json!(kind.api_version());
             converted["kind"] = json!(kind.kind);
-            converted = ask(state, conversion, stored_as, &[converted]).await?.pop().unwrap_or_default();
+            converted = ask(converter, conversion, stored_as, &[converted]).await?.pop().unwrap_or_default();
             size::check(&converted, Some(object))?;
         }
         // The versions have the same fields, but for those that one of them does not know.
@@ -93,23 +104,28 @@ pub async fn to_store(state: &State, kind: &Kind, object: &Value) -> Result<Byte
 }
 
 /// One question; as many objects come back as were sent.
-async fn ask(state: &State, conversion: &Conversion, wanted: &str, sent: &[Value]) -> Result<Vec<Value>, Status> {
+async fn ask(
+    converter: &Converter,
+    conversion: &Conversion,
+    wanted: &str,
+    sent: &[Value],
+) -> Result<Vec<Value>, Status> {
     let began = Instant::now();
-    let uid = new_uid(&state.config.outside);
+    let uid = new_uid(&converter.context.config.outside);
     let answered = async {
         let endpoint = conversion.endpoint.as_ref().map_err(|why| format!("failed: {why}"))?;
         let body = conversion.question(&uid, wanted, sent).to_string().into();
         let question = Question { body, seconds_max: SECONDS_MAX, answer_bytes_max: ANSWER_BYTES_MAX };
-        state.reach.post(endpoint, &question).await.map_err(|unanswered| format!("failed: {}", unanswered.why))
+        converter.reach.post(endpoint, &question).await.map_err(|unanswered| format!("failed: {}", unanswered.why))
     };
     let (failure, converted) = match answered.await {
         Err(why) => ("conversion_webhook_call_failure", Err(why)),
-        Ok(body) => match conversion.answer(&uid, wanted, sent, &body) {
+        Ok(body) => match conversion.answer(&uid, wanted, sent, &body).map_err(String::from) {
             Ok(objects) => ("", Ok(objects)),
             Err(why) => ("conversion_webhook_malformed_response_failure", Err(why)),
         },
     };
-    state.metrics.webhooks.converted(failure, began.elapsed());
+    converter.metrics.webhooks.converted(failure, began.elapsed());
     converted.map_err(|why| Status::generic(conversion_failed(sent.first().unwrap_or(&Value::Null), &why)))
 }
 

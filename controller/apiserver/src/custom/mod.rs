@@ -21,20 +21,9 @@ pub use served::Served;
 
 use crate::client::Client;
 use cleanup::Ending;
+use establish::{AGAIN_MAX, AGAIN_MIN, kind};
 use skiff_api::custom::Definition;
-use skiff_api::kinds::{self, Kind};
-use skiff_api::status::Status;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// How soon it is looked again at what could not be finished, at first; each time twice as long.
-const AGAIN_MIN: Duration = Duration::from_millis(100);
-const AGAIN_MAX: Duration = Duration::from_secs(5);
-
-fn kind() -> Result<Arc<Kind>, Status> {
-    let found = kinds::by_resource("apiextensions.k8s.io", "v1", "customresourcedefinitions");
-    found.ok_or_else(|| Status::internal_error("custom resource definitions are no kind of this server"))
-}
 
 /// Says of each definition whether it is served, and ends those that are deleted, while this server leads the store.
 pub async fn keep(client: Client, definitions: Definitions) {

@@ -1,6 +1,5 @@
 //! Which groups, versions and resources there are: the old way one document each, and the aggregated way.
 
-use super::hashes::hex;
 use super::{Asked, advertised, not_found_page};
 use crate::aggregate::Elsewhere;
 use crate::http::media::{Format, Shape, Shapes};
@@ -193,7 +192,7 @@ fn aggregated(kinds: &Registry, elsewhere: &[Elsewhere], asked: &Asked<'_>, core
     });
     let text = document.to_string().into_bytes();
     // Clients keep these documents by their hash and ask whether it is still the same.
-    let tag = format!("\"{}\"", hex(&Sha256::digest(&text)));
+    let tag = format!("\"{}\"", hex::encode(Sha256::digest(&text)));
     let known = asked.headers.get(IF_NONE_MATCH).and_then(|v| v.to_str().ok()) == Some(tag.as_str());
     let mut response = match known {
         true => {

@@ -8,10 +8,6 @@ use skiff_api::openapi::openapi_v3;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
-}
-
 /// The group and version of each document, and the kinds in it, by its path below `/openapi/v3/`, such as `api/v1` or `apis/apps/v1`.
 pub fn documents(kinds: &Registry) -> BTreeMap<String, (String, Vec<Arc<Kind>>)> {
     let mut all: BTreeMap<String, (String, Vec<Arc<Kind>>)> = BTreeMap::new();
@@ -33,7 +29,7 @@ pub fn make(kinds: &Registry, version: &str) -> Value {
 
 /// As tags have it.
 pub fn hash(text: &[u8]) -> String {
-    hex(&Sha512::digest(text)).to_ascii_uppercase()
+    hex::encode(Sha512::digest(text)).to_ascii_uppercase()
 }
 
 /// The hash of each document, by its path. A document is the same for as long as the kinds in it are: who defines one more kind has the others' hashes left as they are.

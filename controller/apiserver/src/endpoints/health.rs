@@ -4,6 +4,7 @@ use super::{Asked, not_found_page};
 use crate::http::respond;
 use crate::state::State;
 use axum::response::Response;
+use skiff_daemon::metrics::{self, labels};
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
@@ -31,9 +32,9 @@ fn passes(state: &State, check: &str) -> Result<(), String> {
         "log" => unless(log_blocked_for() < LOG_BLOCKED_MAX, "writes to the log are blocked"),
         "etcd" => store.failure().borrow().as_ref().map_or(Ok(()), |why| Err(format!("the store has stopped: {why}"))),
         "informer-sync" => unless(
-            state.policy.is_synced()
-                && state.pods.is_synced()
-                && state.webhooks.is_synced()
+            state.authorizer.policy.is_synced()
+                && state.authorizer.pods.is_synced()
+                && state.admission.webhooks.is_synced()
                 && state.definitions.is_synced(),
             "the caches of roles, pods, webhooks and CRDs are not loaded yet",
         ),
@@ -63,15 +64,11 @@ fn log_blocked_for() -> Duration {
 
 /// The result of every check now, as a gauge.
 pub fn metrics(state: &State) -> String {
-    let mut out = "# HELP kubernetes_healthcheck Whether a health check passes.\n# TYPE kubernetes_healthcheck gauge\n"
-        .to_owned();
-    for root in ["healthz", "livez", "readyz"] {
-        for check in checks(root) {
-            let value = u8::from(passes(state, check).is_ok());
-            let _ = writeln!(out, "kubernetes_healthcheck{{name=\"{check}\",type=\"{root}\"}} {value}");
-        }
-    }
-    out
+    let all =
+        ["healthz", "livez", "readyz"].into_iter().flat_map(|root| checks(root).iter().map(move |check| (root, check)));
+    let series =
+        all.map(|(root, check)| (labels(&[("name", check), ("type", root)]), f64::from(passes(state, check).is_ok())));
+    metrics::family("kubernetes_healthcheck", "Whether a health check passes.", series)
 }
 
 pub fn answer(state: &State, asked: &Asked<'_>, root: &str, below: &str) -> Response {

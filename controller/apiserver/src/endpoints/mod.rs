@@ -7,19 +7,17 @@ mod openapi;
 mod openapi_proto;
 mod openapi_v2;
 mod paths;
+mod request;
 
 pub use hashes::{Hashes, hash};
 
 use crate::aggregate;
-use crate::http::media::{self, Offers, Shapes, Wanted};
-use crate::http::protobuf;
-use crate::http::request::Query;
 use crate::http::respond;
 use crate::state::State;
 use axum::response::Response;
-use http::HeaderMap;
-use http::header::{ACCEPT, HOST};
-use serde_json::{Value, json};
+use request::advertised;
+pub use request::{Asked, not_found_page, version};
+use serde_json::json;
 use skiff_api::aggregation::ApiService;
 use skiff_api::kinds::Registry;
 use skiff_api::status::Status;
@@ -28,78 +26,10 @@ use std::sync::Arc;
 
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// What is asked of a path.
-pub struct Asked<'a> {
-    pub path: &'a str,
-    /// In small letters.
-    pub method: &'a str,
-    pub query: &'a Query,
-    pub headers: &'a HeaderMap,
-    /// The address that the client reached us at.
-    pub address: &'a str,
-}
-
-impl Asked<'_> {
-    fn accept(&self) -> &str {
-        self.headers.get(ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or_default()
-    }
-
-    /// The form in which the client wants a document, or another shape of it.
-    fn wanted(&self, shapes: Shapes, document: &Value) -> Result<Wanted, Status> {
-        let offers = Offers { shapes, protobuf: protobuf::has_document(document) };
-        let mut wanted =
-            media::negotiate(self.accept(), offers).ok_or_else(|| Status::not_acceptable(media::ACCEPTED))?;
-        wanted.pretty |= self.query.flag("pretty");
-        Ok(wanted)
-    }
-
-    fn host(&self) -> &str {
-        self.headers.get(HOST).and_then(|v| v.to_str().ok()).unwrap_or(self.address)
-    }
-
-    /// A document in the format that the client wants.
-    fn json(&self, value: &Value) -> Result<Response, Status> {
-        let wanted = self.wanted(Shapes::PlainOnly, value)?;
-        Ok(respond::document(200, value.to_string().into_bytes(), wanted))
-    }
-}
-
-/// What Skiff says of itself: compatible with the release whose API it serves.
-pub fn version() -> Value {
-    json!({
-        "major": "1",
-        "minor": "36",
-        "emulationMajor": "1",
-        "emulationMinor": "36",
-        "minCompatibilityMajor": "1",
-        "minCompatibilityMinor": "35",
-        "gitVersion": format!("v1.36.0+skiff-{}", env!("CARGO_PKG_VERSION")),
-        "gitCommit": option_env!("SKIFF_COMMIT").unwrap_or("unknown"),
-        "gitTreeState": "clean",
-        "buildDate": "1970-01-01T00:00:00Z",
-        "goVersion": "none (rust)",
-        "compiler": "rustc",
-        "platform": format!("{}/{}", std::env::consts::OS, go_arch()),
-    })
-}
-
-fn go_arch() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
-}
-
-/// For what nobody serves: neither a kind nor a path.
-pub fn not_found_page() -> Response {
-    respond::response(404, "text/plain; charset=utf-8", "404 page not found\n")
-}
-
 pub async fn answer(state: &State, asked: &Asked<'_>) -> Result<Response, Status> {
     let parts: Vec<&str> = asked.path.split('/').filter(|p| !p.is_empty()).collect();
     match parts.as_slice() {
-        [] => asked.json(&json!({"paths": paths(&state.kinds(), &state.services.elsewhere())})),
+        [] => asked.json(&json!({"paths": paths(&state.kinds(), &state.aggregator.services.elsewhere())})),
         ["healthz" | "livez" | "readyz", ..] => Ok(health::answer(state, asked, parts[0], &parts[1..].join("/"))),
         ["version"] => asked.json(&version()),
         ["metrics"] => {
@@ -111,10 +41,10 @@ pub async fn answer(state: &State, asked: &Asked<'_>) -> Result<Response, Status
         }
         ["metrics", "slis"] => Ok(respond::response(200, PROMETHEUS_TEXT, health::metrics(state))),
         ["api"] | ["apis"] | ["api", _] | ["apis", _] | ["apis", _, _] => {
-            discovery::answer(state, asked, &parts, &aggregate::elsewhere(state).await)
+            discovery::answer(state, asked, &parts, &aggregate::elsewhere(&state.aggregator).await)
         }
-        ["openapi", "v2"] => openapi::v2(state, asked, &aggregate::elsewhere(state).await),
-        ["openapi", "v3"] => openapi::v3(state, asked, "", &aggregate::elsewhere(state).await),
+        ["openapi", "v2"] => openapi::v2(state, asked, &aggregate::elsewhere(&state.aggregator).await),
+        ["openapi", "v3"] => openapi::v3(state, asked, "", &aggregate::elsewhere(&state.aggregator).await),
         ["openapi", "v3", rest @ ..] => openapi::v3(state, asked, &rest.join("/"), &[]),
         [".well-known", "openid-configuration"] => asked.json(&json!({
             "issuer": state.config.tokens.issuer(),
@@ -138,11 +68,6 @@ pub async fn answer(state: &State, asked: &Asked<'_>) -> Result<Response, Status
         },
         _ => Ok(not_found_page()),
     }
-}
-
-/// `host:port` that clients are told to use.
-fn advertised<'a>(state: &'a State, asked: &'a Asked<'_>) -> &'a str {
-    if state.config.advertise.is_empty() { asked.host() } else { &state.config.advertise }
 }
 
 /// Every path there is.

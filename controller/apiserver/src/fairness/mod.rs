@@ -5,6 +5,8 @@ mod keep;
 
 pub use keep::{ensure, keep};
 
+use skiff_daemon::metrics::{self, labels};
+
 use crate::auth::user::UserInfo;
 use crate::http::request::RequestInfo;
 use crate::storage::follow::{Followed, Index};
@@ -208,14 +210,9 @@ impl Fairness {
 
     /// The seats of each limited priority level, in the Prometheus text format.
     pub fn metrics(&self) -> String {
-        const NAME: &str = "apiserver_flowcontrol_nominal_limit_seats";
         let levels = self.table.with(|table| table.order.limits(self.hall.size));
-        let lines =
-            levels.iter().map(|(level, limits)| format!("{NAME}{{priority_level={level:?}}} {}\n", limits.nominal));
-        format!(
-            "# HELP {NAME} Concurrent requests of a priority level.\n# TYPE {NAME} gauge\n{}",
-            lines.collect::<String>()
-        )
+        let series = levels.iter().map(|(level, limits)| (labels(&[("priority_level", level)]), limits.nominal as f64));
+        metrics::family("apiserver_flowcontrol_nominal_limit_seats", "Concurrency limit of a priority level.", series)
     }
 
     /// By what the request is let in, or is not; None for one that takes no seat, and where nothing is known yet.

@@ -6,4 +6,3 @@ pub mod protobuf;
 pub mod request;
 pub mod respond;
 pub mod shapes;
-pub mod yaml;

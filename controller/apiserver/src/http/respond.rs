@@ -122,7 +122,7 @@ pub fn document(code: u16, json: Vec<u8>, wanted: Wanted) -> Response {
 fn yaml(json: Vec<u8>) -> Vec<u8> {
     let Ok(value) = serde_json::from_slice::<Value>(&json) else { return json };
     let mut out = String::new();
-    super::yaml::write(&value, &mut out);
+    skiff_types::yaml::write(&value, &mut out);
     out.into_bytes()
 }
 

@@ -1,25 +1,21 @@
 //! Calls of webhooks, counted and timed by upstream's names.
 
-use std::collections::BTreeMap;
-use std::fmt::Write;
-use std::sync::{Mutex, PoisonError};
+use prometheus_client::metrics::{counter::Counter, family::Family, histogram::Histogram};
+use prometheus_client::registry::Registry;
+use skiff_daemon::metrics::{Labels, labels};
 use std::time::Duration;
 
 /// Upper bounds of the buckets, in seconds, as upstream has them for webhooks.
 const BUCKETS: [f64; 8] = [0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 25.0];
 
 /// Series by metric and labels. What there can be is bounded by what is configured.
-#[derive(Default)]
 pub struct Webhooks {
-    counts: Mutex<BTreeMap<(&'static str, String), u64>>,
-    times: Mutex<BTreeMap<(&'static str, String), Times>>,
-}
-
-#[derive(Clone, Copy, Default)]
-struct Times {
-    count: u64,
-    seconds: f64,
-    buckets: [u64; BUCKETS.len()],
+    admission_durations: Family<Labels, Histogram>,
+    conversion_durations: Family<Labels, Histogram>,
+    admissions: Family<Labels, Counter>,
+    rejections: Family<Labels, Counter>,
+    failed_open: Family<Labels, Counter>,
+    conversions: Family<Labels, Counter>,
 }
 
 /// One call before something is written.
@@ -39,67 +35,50 @@ pub struct Admission<'a> {
 }
 
 impl Webhooks {
-    pub fn admission(&self, call: &Admission<'_>) {
-        let Admission { webhook, step, operation, code, is_unanswered, is_rejected, took } = *call;
-        let labels = format!("name=\"{webhook}\",operation=\"{operation}\",rejected=\"{is_rejected}\",type=\"{step}\"");
-        self.observe("apiserver_admission_webhook_admission_duration_seconds", labels.clone(), took);
-        self.count("apiserver_admission_webhook_request_total", format!("code=\"{code}\",{labels}"));
-        if is_rejected {
-            let error = if is_unanswered { "calling_webhook_error" } else { "no_error" };
-            let labels = format!(
-                "error_type=\"{error}\",name=\"{webhook}\",operation=\"{operation}\",rejection_code=\"{code}\",type=\"{step}\""
-            );
-            self.count("apiserver_admission_webhook_rejection_count", labels);
-        } else if is_unanswered {
-            let labels = format!("name=\"{webhook}\",type=\"{step}\"");
-            self.count("apiserver_admission_webhook_fail_open_count", labels);
+    pub fn register(registry: &mut Registry) -> Webhooks {
+        let mut durations = |name: &str| {
+            let family: Family<_, _> = Family::new_with_constructor(|| Histogram::new(BUCKETS));
+            registry.register(name, "Webhook latency", family.clone());
+            family
+        };
+        let admission_durations = durations("admission_webhook_admission_duration_seconds");
+        let conversion_durations = durations("conversion_webhook_duration_seconds");
+        let mut counter = |name: &str, help: &str| {
+            let family = Family::default();
+            registry.register(name, help, family.clone());
+            family
+        };
+        Webhooks {
+            admission_durations,
+            conversion_durations,
+            admissions: counter("admission_webhook_request", "Calls to admission webhooks"),
+            rejections: counter("admission_webhook_rejection_count", "Requests that a webhook rejected"),
+            failed_open: counter("admission_webhook_fail_open_count", "Failed calls that were ignored"),
+            conversions: counter("conversion_webhook_request", "Calls to conversion webhooks"),
         }
     }
 
-    /// Notes a conversion; `failure` is empty for one that worked.
+    pub fn admission(&self, call: &Admission<'_>) {
+        let (code, rejected) = (call.code.to_string(), call.is_rejected.to_string());
+        let (name, operation, step) = (("name", call.webhook), ("operation", call.operation), ("type", call.step));
+        let all = [("code", code.as_str()), name, operation, ("rejected", &rejected), step];
+        self.admission_durations.get_or_create(&labels(&all[1..])).observe(call.took.as_secs_f64());
+        self.admissions.get_or_create(&labels(&all)).inc();
+        if call.is_rejected {
+            let error = if call.is_unanswered { "calling_webhook_error" } else { "no_error" };
+            let labels = labels(&[("error_type", error), name, operation, ("rejection_code", &code), step]);
+            self.rejections.get_or_create(&labels).inc();
+        } else if call.is_unanswered {
+            self.failed_open.get_or_create(&labels(&[name, step])).inc();
+        }
+    }
+
+    /// Records a conversion. `failure` is empty if it succeeded.
     pub fn converted(&self, failure: &str, took: Duration) {
         let result = if failure.is_empty() { "success" } else { "failure" };
-        let labels = format!("failure_type=\"{failure}\",result=\"{result}\"");
-        self.observe("apiserver_conversion_webhook_duration_seconds", labels.clone(), took);
-        self.count("apiserver_conversion_webhook_request_total", labels);
-    }
-
-    fn count(&self, name: &'static str, labels: String) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
-        *counts.entry((name, labels)).or_default() += 1;
-    }
-
-    fn observe(&self, name: &'static str, labels: String, took: Duration) {
-        let mut times = self.times.lock().unwrap_or_else(PoisonError::into_inner);
-        let series = times.entry((name, labels)).or_default();
-        let seconds = took.as_secs_f64();
-        series.count += 1;
-        series.seconds += seconds;
-        for (bucket, bound) in series.buckets.iter_mut().zip(BUCKETS) {
-            *bucket += u64::from(seconds <= bound);
-        }
-    }
-
-    pub fn render(&self, out: &mut String) {
-        let mut last = "";
-        let mut head = |out: &mut String, name: &'static str, kind: &str| {
-            if std::mem::replace(&mut last, name) != name {
-                let _ = writeln!(out, "# TYPE {name} {kind}");
-            }
-        };
-        for ((name, labels), count) in &*self.counts.lock().unwrap_or_else(PoisonError::into_inner) {
-            head(out, name, "counter");
-            let _ = writeln!(out, "{name}{{{labels}}} {count}");
-        }
-        for ((name, labels), series) in &*self.times.lock().unwrap_or_else(PoisonError::into_inner) {
-            head(out, name, "histogram");
-            for (bucket, bound) in series.buckets.iter().zip(BUCKETS) {
-                let _ = writeln!(out, "{name}_bucket{{{labels},le=\"{bound}\"}} {bucket}");
-            }
-            let _ = writeln!(out, "{name}_bucket{{{labels},le=\"+Inf\"}} {}", series.count);
-            let _ = writeln!(out, "{name}_sum{{{labels}}} {}", series.seconds);
-            let _ = writeln!(out, "{name}_count{{{labels}}} {}", series.count);
-        }
+        let labels = labels(&[("failure_type", failure), ("result", result)]);
+        self.conversion_durations.get_or_create(&labels).observe(took.as_secs_f64());
+        self.conversions.get_or_create(&labels).inc();
     }
 }
 
@@ -109,7 +88,8 @@ mod tests {
 
     #[test]
     fn a_call_is_told_by_upstreams_names() {
-        let webhooks = Webhooks::default();
+        let metrics = crate::metrics::Metrics::default();
+        let webhooks = &metrics.webhooks;
         let took = Duration::from_millis(20);
         let call = Admission {
             webhook: "w.x.y",
@@ -123,8 +103,7 @@ mod tests {
         webhooks.admission(&call);
         webhooks.admission(&Admission { is_rejected: false, ..call });
         webhooks.converted("", took);
-        let mut out = String::new();
-        webhooks.render(&mut out);
+        let out = metrics.render();
         for line in [
             r#"apiserver_admission_webhook_rejection_count{error_type="calling_webhook_error",name="w.x.y",operation="CREATE",rejection_code="503",type="admit"} 1"#,
             r#"apiserver_admission_webhook_fail_open_count{name="w.x.y",type="admit"} 1"#,

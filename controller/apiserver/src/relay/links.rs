@@ -16,15 +16,15 @@ pub struct Links {
 
 /// A path with everything escaped that could end a value in HTML.
 fn escaped(path: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~:%@+,;=!$*()".contains(&byte);
-    let mut out = String::with_capacity(path.len());
-    for byte in path.bytes() {
-        match plain(byte) {
-            true => out.push(char::from(byte)),
-            false => out.push_str(&format!("%{byte:02X}")),
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/-._~:%@+,;=!$*()".contains(byte);
+    let escape = |byte: u8| {
+        if is_plain(&byte) {
+            char::from(byte).to_string()
+        } else {
+            percent_encoding::percent_encode_byte(byte).to_owned()
         }
-    }
-    out
+    };
+    path.bytes().map(escape).collect()
 }
 
 /// The scheme with its colon, the host, and the rest: each empty where the address has none.

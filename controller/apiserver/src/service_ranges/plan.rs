@@ -1,7 +1,7 @@
 //! What is to be done about a ServiceCIDR, and about addresses that do not fit the Services: decided here, done in `keep`.
 
 use super::{READY, is_ready, ranges};
-use crate::config::Cidr;
+use crate::service_cidr::ServiceCidr;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_api::meta;
@@ -55,8 +55,8 @@ pub fn step(object: &Value, all: &[Value], taken: &[IpAddr], now: Timestamp) -> 
         return Step::Nothing;
     }
     let others = all.iter().filter(|other| meta::name(other) != meta::name(object) && !meta::is_being_deleted(other));
-    let others: Vec<Cidr> = others.flat_map(ranges).collect();
-    let has = |all: &[Cidr], address: IpAddr| all.iter().any(|range| range.offset(address).is_some());
+    let others: Vec<ServiceCidr> = others.flat_map(ranges).collect();
+    let has = |all: &[ServiceCidr], address: IpAddr| all.iter().any(|range| range.offset(address).is_some());
     let own = ranges(object);
     if taken.iter().any(|address| has(&own, *address) && !has(&others, *address)) {
         let message =

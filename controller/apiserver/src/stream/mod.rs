@@ -14,6 +14,7 @@ pub mod body;
 mod channels;
 pub mod container;
 mod forward;
+mod limits;
 mod ports;
 mod remote;
 pub mod spdy;
@@ -27,15 +28,9 @@ use crate::node::NodeRequest;
 use crate::state::State;
 use axum::response::Response;
 use http::request::Parts;
+use limits::{PIECE_BYTES_MAX, PING_EVERY};
 use skiff_api::status::Status;
-use std::time::Duration;
 use upgrade::Upgrade;
-
-/// How often a client is asked for a sign of life. While a full queue keeps us from reading what a client sends, it is the failing
-/// write that tells that the client is gone; and middle boxes see that the connection is in use.
-const PING_EVERY: Duration = Duration::from_secs(10);
-/// What is passed on as one piece of a stream; the queues on the way hold so many pieces.
-const PIECE_BYTES_MAX: usize = 32 << 10;
 
 /// Answers the request with an upgrade; the streams live on in a task of their own.
 pub async fn handle(state: &State, call: &Call, parts: &mut Parts) -> Result<Response, Status> {

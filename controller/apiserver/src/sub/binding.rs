@@ -23,7 +23,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
     let kind = call.spoken()?;
     let mut binding = decode::object_of(call, &kind)?;
     create::check_namespace(call, &mut binding)?;
-    Admission { state, call, operation: Operation::Create, old: None }.review(&mut binding).await?;
+    Admission { chain: &state.admission, call, operation: Operation::Create, old: None }.review(&mut binding).await?;
     let name = meta::name(&binding).to_string();
     if !call.info.name.is_empty() && name != call.info.name {
         return Err(Status::bad_request("name in URL does not match name in Binding object"));

@@ -34,9 +34,9 @@ pub async fn handle(state: &State, call: &mut Call, parts: &mut Parts) -> Result
             let mut wanted = Attributes::from(&call.info);
             if wanted.verb != "create" {
                 wanted.verb = "create".into();
-                authorize::require(state, &call.user, &wanted).await?;
+                authorize::require(&state.authorizer, &call.user, &wanted).await?;
             }
-            admission::connect(state, call).await?;
+            admission::connect(&state.admission, call).await?;
             stream::handle(state, call, parts).await
         }
         _ => Err(Status::method_not_supported(&call.info.group, &call.info.resource, &call.info.verb)),

@@ -29,7 +29,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
     if meta::name(&eviction) != name {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
-    Admission { state, call, operation: Operation::Create, old: None }.review(&mut eviction).await?;
+    Admission { chain: &state.admission, call, operation: Operation::Create, old: None }.review(&mut eviction).await?;
     let body = eviction.get("deleteOptions").cloned().unwrap_or_else(|| json!({}));
     let unsafe_option = "ignoreStoreReadErrorWithClusterBreakingPotential";
     if meta::bool_at(&body, &[unsafe_option]) {

@@ -124,7 +124,7 @@ fn subject(review: &Value) -> UserInfo {
 }
 
 async fn access(state: &State, user: &UserInfo, wanted: &Attributes) -> Result<Value, Status> {
-    let (mut status, reason) = match authorize::decide(state, user, wanted).await? {
+    let (mut status, reason) = match authorize::decide(&state.authorizer, user, wanted).await? {
         Decision::Allow(reason) => (json!({"allowed": true}), reason),
         Decision::NoOpinion(reason) => (json!({"allowed": false}), reason),
         Decision::Deny(reason) => (json!({"allowed": false, "denied": true}), reason),
@@ -140,9 +140,9 @@ async fn rules_review(state: &State, call: &Call, review: &Value) -> Result<Valu
     if namespace.is_empty() {
         return Err(Status::bad_request("no namespace on request"));
     }
-    state.policy.refresh(&state.store).await?;
-    let (rules, mut problems) = state.policy.first_rules_for(&call.user, namespace, RULES_BYTES_MAX);
-    if state.authorizers.now().iter().any(|one| matches!(one, Authorizer::Webhook(_))) {
+    state.authorizer.policy.refresh(&state.store).await?;
+    let (rules, mut problems) = state.authorizer.policy.first_rules_for(&call.user, namespace, RULES_BYTES_MAX);
+    if state.authorizer.authorizers.now().iter().any(|one| matches!(one, Authorizer::Webhook(_))) {
         problems.push("webhook authorizer does not support user rule resolution".into());
     }
     let (paths, resources): (Vec<&Rule>, Vec<&Rule>) = rules.iter().partition(|r| !r.non_resource_urls.is_empty());
@@ -160,8 +160,8 @@ async fn token_review(state: &State, review: &Value) -> Result<Value, Status> {
     }
     let asked: Vec<String> =
         meta::list_at(review, &["spec", "audiences"]).iter().filter_map(Value::as_str).map(String::from).collect();
-    let asked = if asked.is_empty() { default_audiences(state) } else { asked };
-    Ok(match user_of_token(state, token).await? {
+    let asked = if asked.is_empty() { default_audiences(&state.authenticator) } else { asked };
+    Ok(match user_of_token(&state.authenticator, token).await? {
         Some((user, audiences)) => {
             let shared: Vec<&String> = asked.iter().filter(|a| audiences.contains(a)).collect();
             if shared.is_empty() {

@@ -21,7 +21,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
     let places = Places::of(&call.kind);
     if call.info.verb == "get" {
         let found = state.must_read(&call.kind, call.namespace(), call.name(), Fresh::Linearizable).await?;
-        let found = convert::one(state, &call.kind, found).await?.decode();
+        let found = convert::one(&state.converter, &call.kind, found).await?.decode();
         if !call.kind.is_of_kubernetes() && at(&found, &places.replicas).is_none() {
             let path = places.replicas.join(".");
             return Err(Status::internal_error(format!("the spec replicas field \".{path}\" does not exist")));
@@ -71,7 +71,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
     .await?;
     match answer {
         Answer::Object { object, kind, .. } => {
-            let object = convert::one(state, &kind, object).await?.decode();
+            let object = convert::one(&state.converter, &kind, object).await?.decode();
             Ok(Answer::Value { code: 200, value: scale_of(&places, &object) })
         }
         other => Ok(other),

@@ -33,7 +33,7 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
     crate::verbs::create::check_namespace(call, &mut sent.clone())?;
     defaults::apply_defaults(&kind, &mut sent);
     metadata::track(&kind, None, &mut sent, &call.manager(), apply::Operation::Update, "token", state.now());
-    Admission { state, call, operation: Operation::Create, old: None }.review(&mut sent).await?;
+    Admission { chain: &state.admission, call, operation: Operation::Create, old: None }.review(&mut sent).await?;
     let namespace = call.namespace().to_string();
     let account = state.must_read(&call.kind, &namespace, call.name(), Fresh::Linearizable).await?.decode();
     let (name, account_uid) = (meta::name(&account).to_string(), meta::uid(&account).to_string());
@@ -61,15 +61,14 @@ pub async fn handle(state: &State, call: &mut Call) -> Result<Answer, Status> {
         bind(state, &namespace, &name, reference, &mut private).await?;
     }
     let now = state.now();
-    let extended = seconds == POD_SECONDS && bound.is_some() && audiences == default_audiences(state);
-    let lasts = if extended { EXTENDED_SECONDS } else { seconds };
+    let extended = seconds == POD_SECONDS && bound.is_some() && audiences == default_audiences(&state.authenticator);
     if extended {
         private["warnafter"] = json!(now.as_second() + seconds);
     }
     let claims = Claims {
         audiences: &audiences,
         from: now.as_second(),
-        until: now.as_second() + lasts,
+        until: now.as_second() + if extended { EXTENDED_SECONDS } else { seconds },
         namespace: &namespace,
         account: &name,
         private: &private,
@@ -112,7 +111,7 @@ async fn pod_of_node(state: &State, call: &Call, bound: Option<&Value>) -> Resul
 fn audiences(state: &State, sent: &Value) -> Vec<String> {
     let named = meta::list_at(sent, &["spec", "audiences"]).iter().filter_map(Value::as_str);
     let named: Vec<String> = named.map(String::from).collect();
-    if named.is_empty() { default_audiences(state) } else { named }
+    if named.is_empty() { default_audiences(&state.authenticator) } else { named }
 }
 
 /// What a token says, in seconds and by whose account.
@@ -152,7 +151,7 @@ pub fn kept(state: &State, secret: &Value, account: &str, account_uid: &str) -> 
         "serviceaccount": {"name": account, "uid": account_uid},
         "secret": {"name": meta::name(secret), "uid": meta::uid(secret)},
     });
-    let (audiences, from) = (default_audiences(state), state.now().as_second());
+    let (audiences, from) = (default_audiences(&state.authenticator), state.now().as_second());
     Claims { audiences: &audiences, from, until: NEVER, namespace, account, private: &private }.sign(state)
 }
 

@@ -37,7 +37,7 @@ pub async fn create(state: &State, call: &mut Call) -> Result<Answer, Status> {
 /// A change that makes its object needs the right to create it, beside its own (as upstream: create by update and by apply).
 pub async fn require_right(state: &State, call: &Call) -> Result<(), Status> {
     let wanted = Attributes { verb: "create".into(), ..Attributes::from(&call.info) };
-    authorize::require(state, &call.user, &wanted).await
+    authorize::require(&state.authorizer, &call.user, &wanted).await
 }
 
 /// The namespace of the body must be that of the path, or absent.
@@ -84,7 +84,7 @@ impl Draft {
             metadata::track(&call.kind, None, &mut object, &call.manager(), apply::Operation::Update, "", now);
         }
         let guards = guards(state, call).await?;
-        let mut admission = Admission { state, call, operation: Operation::Create, old: None };
+        let mut admission = Admission { chain: &state.admission, call, operation: Operation::Create, old: None };
         admission.mutate(&mut object).await?;
         check_namespace(call, &mut object)?;
         let names_version = !matches!(meta::resource_version(&object), "" | "0");
@@ -115,7 +115,7 @@ async fn prepare(state: &State, call: &mut Call, object: &mut Value, is_asked: b
     strategy::prepare_for_create(&kind, object);
     let errors = validate::create(&kind, object);
     super::validation::finish(state, call, object, None, errors).await?;
-    let mut admission = Admission { state, call, operation: Operation::Create, old: None };
+    let mut admission = Admission { chain: &state.admission, call, operation: Operation::Create, old: None };
     admission.validate(object).await?;
     if !is_asked {
         admission.ask(object).await?;
@@ -126,7 +126,7 @@ async fn prepare(state: &State, call: &mut Call, object: &mut Value, is_asked: b
     Ok(Write {
         key: keys::object(&kind, call.key_namespace(), meta::name(object)),
         expected: 0,
-        value: Some(convert::to_store(state, &kind, object).await?),
+        value: Some(convert::to_store(&state.converter, &kind, object).await?),
         claims,
         guards: Vec::new(),
         also,

@@ -193,7 +193,7 @@ async fn carry_out(state: &State, write: Write, bytes: Bytes, dry_run: bool) -> 
 
 /// Whether the object may be deleted.
 async fn admit(state: &State, call: &mut Call, object: &Value, consent: Consent) -> Result<(), Status> {
-    let mut admission = Admission { state, call, operation: Operation::Delete, old: Some(object) };
+    let mut admission = Admission { chain: &state.admission, call, operation: Operation::Delete, old: Some(object) };
     if consent != Consent::Given {
         admission.validate(&Value::Null).await?;
     }

@@ -77,7 +77,7 @@ pub async fn list(state: &State, call: &Call) -> Result<Answer, Status> {
     let mut list = read_list(state, call, &page).await?;
     if selection.is_of_converted() {
         let mut open = list.open()?;
-        open.items = convert::to_kind(state, &call.kind, open.items).await?;
+        open.items = convert::to_kind(&state.converter, &call.kind, open.items).await?;
         open.items.retain(|item| selection.has_fields(item));
         list = open.into();
     }

@@ -92,7 +92,7 @@ pub async fn change(
             current = state.read_key(&key, Fresh::Linearizable).await?;
         }
         let current = current.ok_or_else(|| call.not_found())?;
-        let old = convert::one(state, &kind, current.clone()).await?.decode();
+        let old = convert::one(&state.converter, &kind, current.clone()).await?.decode();
         let outcome = attempt_change(state, call, &key, &current, &old, &mut make).await;
         match outcome {
             Ok(Some(answer)) => return Ok(answer),
@@ -182,18 +182,18 @@ async fn attempt_change(
         let (manager, now) = (call.manager(), state.now());
         metadata::track(&kind, Some(old), &mut new, &manager, apply::Operation::Update, &subresource, now);
     }
-    let mut admission = Admission { state, call, operation: Operation::Update, old: Some(old) };
+    let mut admission = Admission { chain: &state.admission, call, operation: Operation::Update, old: Some(old) };
     admission.mutate(&mut new).await?;
     let errors = prepare(&kind, &subresource, &mut new, old);
     super::validation::finish(state, call, &mut new, Some(old), errors).await?;
-    let mut admission = Admission { state, call, operation: Operation::Update, old: Some(old) };
+    let mut admission = Admission { chain: &state.admission, call, operation: Operation::Update, old: Some(old) };
     admission.validate(&new).await?;
     admission.ask(&new).await?;
     let claims = allocation::claim(state, &kind, &mut new, Some(old)).await?;
     let also = quota::charge(state, call, &new, Some(old)).await?;
     call.warn_of_write(&new, Some(old));
     apply::restore_times_if_unchanged(old, &mut new);
-    let bytes = convert::to_store(state, &kind, &new).await?;
+    let bytes = convert::to_store(&state.converter, &kind, &new).await?;
     if call.dry_run() {
         return Ok(Some(Answer::ok(&kind, Stored { bytes, revision: current.revision })));
     }

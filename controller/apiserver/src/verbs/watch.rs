@@ -287,7 +287,7 @@ impl WatchStream {
         });
         let (count, objects) = (first.count(), objects.collect());
         // Until here is an answer nothing has changed, so that it can be begun again.
-        match convert::to_kind(state, &self.kind, objects).await {
+        match convert::to_kind(&state.converter, &self.kind, objects).await {
             Ok(objects) => {
                 let changes = self.ready.iter_mut().filter_map(|notice| match notice {
                     Notice::Change { object, .. } => Some(object),

@@ -70,7 +70,7 @@ fn asked(random: &mut Random, served: &Registry) -> Asked {
         0..=3 => ("POST", format!("{place}{dry}"), "application/json", json(objects::object(random, &kind))),
         4 => {
             let mut text = String::new();
-            skiff_apiserver::write_yaml(&objects::object(random, &kind), &mut text);
+            skiff_types::yaml::write(&objects::object(random, &kind), &mut text);
             ("POST", format!("{place}{dry}"), "application/yaml", text.into_bytes())
         }
         5 => ("POST", format!("{place}{dry}"), "application/vnd.kubernetes.protobuf", objects::protobuf(random, &kind)),

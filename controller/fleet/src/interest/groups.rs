@@ -3,7 +3,6 @@
 //! A group lies in parts, one for each node that has pods of it. A pod that comes or goes changes the part of its node, some hundred bytes, whatever the size of
 //! the group; and who needs the group hears of that part alone.
 
-use super::Woken;
 use super::shelf::{Mark, Shelf};
 use skiff_api::network_policy::{Namespaces, Selection, matches};
 use skiff_proto::fleet::Object;
@@ -11,6 +10,13 @@ use skiff_proto::news::Encoded;
 use skiff_view::{Key, Pod, View};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+
+/// Who has something new to hear.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Woken {
+    pub everyone: bool,
+    pub nodes: BTreeSet<String>,
+}
 
 /// As agents know it: a group's part under its name and that of the node; the group itself under its name alone.
 pub const PEERS: &str = "peers";

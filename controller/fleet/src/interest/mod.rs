@@ -34,6 +34,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
 
+pub use groups::Woken;
 pub use shelf::Mark;
 
 /// Removals that are remembered for one node: there may be thousands of nodes, and who was away for longer gets its own part anew.
@@ -101,13 +102,6 @@ pub struct Moment<'a> {
     pub whole: &'a Whole,
     pub now: Instant,
     pub acknowledged: &'a dyn Fn(u64) -> bool,
-}
-
-/// Who has something new to hear.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Woken {
-    pub everyone: bool,
-    pub nodes: BTreeSet<String>,
 }
 
 /// Something newer is there than what the view shows: what is told stays as it is until that comes.

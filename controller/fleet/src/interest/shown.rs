@@ -1,6 +1,6 @@
 //! How objects look to agents: encoded once for all of them, and of other nodes only what changes the way to them.
 
-use crate::ways::{WIREGUARD_KEY, WIREGUARD_KEY_BYTES};
+use crate::ways::WIREGUARD_KEY_BYTES;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::Ingress;
@@ -9,6 +9,7 @@ use skiff_api::reads::{self, Reads};
 use skiff_proto::fleet::Object;
 use skiff_proto::news::Encoded;
 use skiff_routing::restrictions::Restriction;
+use skiff_types::keys::WIREGUARD_KEY;
 use skiff_view::{Identity, Key, without};
 use std::sync::Arc;
 

@@ -31,7 +31,7 @@ use memory::Memory;
 use pace::{Pace, Settled};
 pub use questions::questions;
 use report::Report;
-use skiff_view::{Change, Key, Resource, View};
+use skiff_view::{Change, Key, View};
 use target::Target;
 
 /// How often load is looked at (kube-controller-manager's `--horizontal-pod-autoscaler-sync-period`, by its default).
@@ -41,10 +41,6 @@ const EVERY: SignedDuration = SignedDuration::from_secs(15);
 const ASKED: SignedDuration = SignedDuration::from_millis(500);
 
 pub(crate) struct Autoscalers;
-
-fn resource() -> Resource {
-    Resource::new("autoscaling", "v2", "horizontalpodautoscalers")
-}
 
 impl Controller for Autoscalers {
     fn name(&self) -> &'static str {

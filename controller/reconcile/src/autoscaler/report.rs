@@ -3,14 +3,17 @@
 use super::measure::Unknown;
 use super::memory::{ANNOTATION, Memory};
 use super::pace::Limit;
-use super::resource;
 use crate::action::{Action, EventNote, time, value};
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus, MetricStatus,
 };
 use skiff_api::selector::LabelSelector;
-use skiff_view::Key;
+use skiff_view::{Key, Resource};
+
+pub(super) fn resource() -> Resource {
+    Resource::new("autoscaling", "v2", "horizontalpodautoscalers")
+}
 
 pub struct Report<'a> {
     before: &'a HorizontalPodAutoscaler,

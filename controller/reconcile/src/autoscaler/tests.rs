@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_api::asked::{About, Answer, Figure, Outcome, Question, Reference, Series};
 use skiff_api::usage::{NodeUse, PodUse, Usage, Used};
+use skiff_view::Resource;
 
 fn autoscaler(rest: Value) -> Value {
     let cpu = json!([{"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 50}}}]);

@@ -1,14 +1,20 @@
 //! The Jobs that a CronJob has made: which run, which have ended, and which of those are kept.
 
-use super::{SCHEDULED, jobs};
 use crate::action::{Action, Plan};
 use crate::parent::Parent;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{CronJobSpec, CronJobStatus, JobStatus};
 use k8s_openapi::api::core::v1::ObjectReference;
 use skiff_api::meta::parse_time;
-use skiff_view::{Identity, View};
+use skiff_view::{Identity, Resource, View};
 use std::sync::Arc;
+
+/// On a Job, the time for which it was made.
+pub(super) const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+
+pub(super) fn jobs() -> Resource {
+    Resource::new("batch", "v1", "jobs")
+}
 
 /// A Job of a CronJob.
 #[derive(Debug)]

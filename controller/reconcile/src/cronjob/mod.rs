@@ -11,6 +11,7 @@ use crate::clock::after;
 use crate::parent::{Parent, Workload};
 use crate::{Controller, Reads};
 use history::Child;
+use history::{SCHEDULED, jobs};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus};
@@ -18,14 +19,11 @@ use serde_json::{Value, json};
 use skiff_api::bug;
 use skiff_api::cron::Schedule;
 use skiff_api::meta::format_time;
-use skiff_view::{Change, Key, Resource, View};
+use skiff_view::{Change, Key, View};
 
 pub(crate) struct CronJobs;
 
 const CRON: Workload = Workload { group: "batch", plural: "cronjobs", kind: "CronJob" };
-
-/// On a Job, the time for which it was made.
-const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 /// More missed runs than this are worth a warning. The last of them starts all the same.
 const MISSED_MAX: usize = 100;
@@ -85,10 +83,6 @@ impl Controller for CronJobs {
         let parent = Parent { workload: &CRON, meta: &cron.metadata };
         parent.standing(c.view, "FailedCreate", format!("Error creating job: {why}")).into_iter().collect()
     }
-}
-
-fn jobs() -> Resource {
-    Resource::new("batch", "v1", "jobs")
 }
 
 struct Clock<'a> {

@@ -4,17 +4,20 @@
 //! `kubectl rollout` reads.
 
 mod conditions;
+mod family;
 mod rolling;
 mod sets;
 #[cfg(test)]
 mod tests;
 
-use crate::action::{Action, Context, EventNote, Plan, value};
+use crate::action::{Context, Plan};
 use crate::owned::{self, Claim, claim, matches, owner_reference};
-use crate::replicaset;
 use crate::{Controller, Reads};
-use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet};
-use skiff_view::{Change, Key, Resource, View};
+pub use family::{DESIRED, MAX, REVISION, resource};
+pub(crate) use family::{Family, event, replicas};
+use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec};
+pub(crate) use sets::scale_to;
+use skiff_view::{Change, Key, View};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -80,43 +83,6 @@ impl Controller for Deployments {
     }
 }
 
-pub const REVISION: &str = "deployment.kubernetes.io/revision";
-pub const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
-pub const MAX: &str = "deployment.kubernetes.io/max-replicas";
-
-pub fn resource() -> Resource {
-    Resource::new("apps", "v1", "deployments")
-}
-
-/// A Deployment with its ReplicaSets, the one for its template apart from the others.
-pub(crate) struct Family<'a> {
-    pub deployment: &'a Deployment,
-    pub spec: &'a DeploymentSpec,
-    pub new: Option<Arc<ReplicaSet>>,
-    /// Oldest first.
-    pub old: Vec<Arc<ReplicaSet>>,
-    /// Names of the namespace's sets that are somebody else's.
-    pub taken: BTreeSet<String>,
-    /// The revision that the Deployment should show: that of its newest ReplicaSet.
-    pub shown: Option<i64>,
-}
-
-impl Family<'_> {
-    pub fn wanted(&self) -> i32 {
-        self.spec.replicas.unwrap_or(1)
-    }
-    pub fn all(&self) -> impl Iterator<Item = &Arc<ReplicaSet>> {
-        self.old.iter().chain(self.new.iter())
-    }
-    pub fn is_recreate(&self) -> bool {
-        self.spec.strategy.as_ref().and_then(|s| s.type_.as_deref()) == Some("Recreate")
-    }
-}
-
-pub(crate) fn replicas(set: &ReplicaSet) -> i32 {
-    set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1)
-}
-
 fn gather<'a>(view: &View, deployment: &'a Deployment, spec: &'a DeploymentSpec, plan: &mut Plan) -> Family<'a> {
     let meta = &deployment.metadata;
     let (uid, selector) = (meta.uid.as_deref().unwrap_or_default(), owned::selector(&spec.selector));
@@ -163,41 +129,4 @@ fn recreate(c: &Context<'_>, family: &mut Family<'_>, plan: &mut Plan) {
     {
         scale_to(family, &new, family.wanted(), plan);
     }
-}
-
-/// Sets a ReplicaSet's size, and on it the size that the Deployment had in mind (proportional scaling reads that later).
-pub(crate) fn scale_to(family: &Family<'_>, set: &Arc<ReplicaSet>, to: i32, plan: &mut Plan) {
-    let from = replicas(set);
-    let mut changed = (**set).clone();
-    let resized = from != to;
-    let annotated = sets::annotate_size(&mut changed, family);
-    if let Some(spec) = &mut changed.spec {
-        spec.replicas = Some(to);
-    }
-    if !resized && !annotated {
-        return;
-    }
-    plan.push(Action::Update { resource: replicaset::resource(), object: value(&changed), subresource: None });
-    if resized {
-        let direction = if to > from { "up" } else { "down" };
-        let name = set.metadata.name.as_deref().unwrap_or_default();
-        plan.push(event(
-            family.deployment,
-            "ScalingReplicaSet",
-            format!("Scaled {direction} replica set {name} from {from} to {to}"),
-        ));
-    }
-}
-
-pub(crate) fn event(deployment: &Deployment, reason: &'static str, message: String) -> Action {
-    let meta = &deployment.metadata;
-    Action::Event(EventNote {
-        resource: resource(),
-        kind: "Deployment".into(),
-        key: Key::new(meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default()),
-        uid: meta.uid.clone().unwrap_or_default(),
-        warning: false,
-        reason,
-        message,
-    })
 }

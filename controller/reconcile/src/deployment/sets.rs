@@ -13,6 +13,30 @@ use skiff_view::Key;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// Sets a ReplicaSet's size, and on it the size that the Deployment had in mind (proportional scaling reads that later).
+pub(crate) fn scale_to(family: &Family<'_>, set: &Arc<ReplicaSet>, to: i32, plan: &mut Plan) {
+    let from = replicas(set);
+    let mut changed = (**set).clone();
+    let resized = from != to;
+    let annotated = annotate_size(&mut changed, family);
+    if let Some(spec) = &mut changed.spec {
+        spec.replicas = Some(to);
+    }
+    if !resized && !annotated {
+        return;
+    }
+    plan.push(Action::Update { resource: replicaset::resource(), object: value(&changed), subresource: None });
+    if resized {
+        let direction = if to > from { "up" } else { "down" };
+        let name = set.metadata.name.as_deref().unwrap_or_default();
+        plan.push(event(
+            family.deployment,
+            "ScalingReplicaSet",
+            format!("Scaled {direction} replica set {name} from {from} to {to}"),
+        ));
+    }
+}
+
 const HASH_LABEL: &str = "pod-template-hash";
 
 fn annotation<'a>(meta: &'a ObjectMeta, name: &str) -> Option<&'a str> {

@@ -1,6 +1,7 @@
 //! How a Deployment moves its pods from one template to the next, as tables.
 
 use super::*;
+use crate::action::Action;
 use crate::testing::{World, check, merge, object, owned_by};
 use serde_json::{Value, json};
 

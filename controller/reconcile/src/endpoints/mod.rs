@@ -1,6 +1,7 @@
 //! Endpoints of Services: which pods answer for a name, in EndpointSlices and in the older Endpoints.
 
 mod chosen;
+mod labels;
 mod legacy;
 mod limits;
 mod mirror;
@@ -8,17 +9,16 @@ mod slices;
 #[cfg(test)]
 mod tests;
 
-use crate::action::{Action, Context, Plan};
+use crate::action::{Context, Plan};
 use crate::pods::selects;
 use crate::{Controller, Reads};
 use chosen::choose;
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use labels::{HEADLESS, LEGACY_MANAGED_BY, MANAGED_BY, MANAGER, SERVICE_LABEL, delete, legacy, set_trigger, slices};
 use legacy::{is_ours, legacy_for};
 pub(crate) use mirror::Mirrors;
-use skiff_view::{Change, Key, Resource, View};
+use skiff_view::{Change, Key, View};
 use slices::slices_for;
 
 pub(crate) struct EndpointsOfServices;
@@ -100,41 +100,4 @@ impl Controller for EndpointsOfServices {
         legacy_for(c, key, service, &chosen, &mut plan);
         plan
     }
-}
-
-const SERVICE_LABEL: &str = "kubernetes.io/service-name";
-const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-const MANAGER: &str = "endpointslice-controller.k8s.io";
-const HEADLESS: &str = "service.kubernetes.io/headless";
-const LEGACY_MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
-/// When what led to the last change happened: those who measure how long rules take to follow read it.
-const TRIGGER: &str = "endpoints.kubernetes.io/last-change-trigger-time";
-
-fn slices() -> Resource {
-    Resource::new("discovery.k8s.io", "v1", "endpointslices")
-}
-
-fn legacy() -> Resource {
-    Resource::new("", "v1", "endpoints")
-}
-
-fn delete(resource: Resource, meta: &ObjectMeta) -> Action {
-    Action::Delete {
-        resource,
-        key: Key::new(meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default()),
-        uid: meta.uid.clone().unwrap_or_default(),
-        resource_version: None,
-        propagation: None,
-        grace_seconds: None,
-    }
-}
-
-/// When the earliest of the changes that are written now happened; with none known, the annotation goes.
-fn set_trigger(meta: &mut ObjectMeta, at: Option<Timestamp>) {
-    let mut annotations = meta.annotations.take().unwrap_or_default();
-    match at {
-        Some(at) => annotations.insert(TRIGGER.into(), skiff_api::meta::format_time(at)),
-        None => annotations.remove(TRIGGER),
-    };
-    meta.annotations = Some(annotations).filter(|a| !a.is_empty());
 }

@@ -1,6 +1,7 @@
 //! Who is said to answer for a Service, as tables.
 
 use super::*;
+use crate::action::Action;
 use crate::testing::{World, merge, object};
 use serde_json::{Value, json};
 

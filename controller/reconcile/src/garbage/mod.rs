@@ -20,6 +20,7 @@ use crate::action::{Action, Context, EventNote, Plan};
 use crate::clock::after;
 use crate::{Controller, Reads};
 use jiff::SignedDuration;
+use owners::{FOREGROUND, waits_for_dependents};
 use owners::{Standing, standing};
 use serde_json::{Value, json};
 use skiff_api::bug;
@@ -85,18 +86,12 @@ impl Controller for Garbage {
     }
 }
 
-const FOREGROUND: &str = "foregroundDeletion";
 const ORPHAN: &str = "orphan";
 /// An owner of a kind that is not served is looked for again this much later: its kind may come to be served.
 const UNKNOWN_AGAIN: SignedDuration = SignedDuration::from_secs(30);
 
 fn uid_key(uid: &str) -> Key {
     Key::new("", uid)
-}
-
-/// Whether an object is being deleted and waits for its dependents.
-fn waits_for_dependents(object: &Identity) -> bool {
-    object.deleting && object.finalizers.iter().any(|f| f == FOREGROUND)
 }
 
 /// What becomes of an object that is not being deleted, by what its owners are.

@@ -1,9 +1,15 @@
 //! What an owner reference leads to. A reference names a place (kind, namespace, name) and a uid: only the object in that place, with that
 //! uid, is the owner.
 
-use super::waits_for_dependents;
 use skiff_api::kinds::split_api_version;
 use skiff_view::{Identity, Key, Owner, Resource, View};
+
+pub(super) const FOREGROUND: &str = "foregroundDeletion";
+
+/// Whether an object is being deleted and waits for its dependents.
+pub(super) fn waits_for_dependents(object: &Identity) -> bool {
+    object.deleting && object.finalizers.iter().any(|f| f == FOREGROUND)
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {

@@ -24,6 +24,7 @@ mod strays;
 #[cfg(test)]
 mod tests;
 mod verdict;
+mod work;
 
 use crate::action::{Action, Context, Plan};
 use crate::clock::after;
@@ -32,20 +33,15 @@ use crate::parent::{Parent, Workload};
 use crate::{Controller, Reads, refusal};
 use count::{Tally, release};
 use jiff::SignedDuration;
-use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
 use skiff_view::{Change, Key, Pod, View};
-use std::sync::Arc;
 
 pub(crate) use strays::Strays;
+use work::{INDEX, TRACKING, Work, index_of};
 
 pub(crate) struct Jobs;
 
 const JOBS: Workload = Workload { group: "batch", plural: "jobs", kind: "Job" };
 
-/// Holds a pod until it has been counted.
-const TRACKING: &str = "batch.kubernetes.io/job-tracking";
-/// On a pod of an Indexed Job, its index.
-const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 /// Who decides about a Job that names nobody.
 const MANAGER: &str = "kubernetes.io/job-controller";
 
@@ -105,16 +101,6 @@ impl Controller for Jobs {
     }
 }
 
-/// A Job with its pods.
-struct Work<'a> {
-    parent: Parent<'a>,
-    job: &'a Job,
-    spec: &'a JobSpec,
-    /// As it stands.
-    status: JobStatus,
-    pods: Vec<Arc<Pod>>,
-}
-
 impl Work<'_> {
     fn plan(&self, c: &Context<'_>, mut plan: Plan) -> Plan {
         let tally = Tally::of(self, &mut plan);
@@ -162,9 +148,4 @@ impl Work<'_> {
             grace_seconds: None,
         });
     }
-}
-
-/// The index of a pod, where it is of an Indexed Job.
-fn index_of(pod: &Pod) -> Option<i32> {
-    pod.labels.get(INDEX)?.parse().ok()
 }

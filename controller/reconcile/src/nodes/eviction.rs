@@ -5,7 +5,7 @@
 //!
 //! Source of the rules: Kubernetes documentation, "Taints and Tolerations", "Taint based Evictions".
 
-use super::{NOT_READY, UNREACHABLE, fenced, name};
+use super::{NOT_READY, fenced, name};
 use crate::action::{Action, Context, Plan};
 use crate::clock::after;
 use crate::{parent, pods};
@@ -13,6 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use skiff_api::bug;
+use skiff_api::fencing::UNREACHABLE;
 use skiff_view::Pod;
 
 /// How long a pod without a toleration stays on a lost node: what admission writes into new pods.

@@ -4,19 +4,22 @@
 mod eviction;
 mod fenced;
 mod leases;
+mod object;
 mod subnets;
 #[cfg(test)]
 mod tests;
 
-use crate::action::{Action, Context, EventNote, Plan, time, value};
+use crate::action::{Action, Context, Plan, time, value};
 use crate::{Controller, Reads};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use skiff_api::fencing::UNREACHABLE;
-use skiff_view::{Change, Key, Pod, Resource, View};
+use skiff_view::{Change, Key, Pod, View};
 use std::sync::Arc;
 
 pub(crate) use leases::Leases;
+pub use object::resource;
+use object::{NOT_READY, TTL, event, name};
 pub(crate) use subnets::Subnets;
 
 pub(crate) struct Nodes;
@@ -66,16 +69,11 @@ impl Controller for Nodes {
 /// The reason in a pod's Ready condition when only its node's silence made it unready.
 pub const NODE_LOST: &str = "NodeLost";
 
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 const MEMORY: &str = "node.kubernetes.io/memory-pressure";
 const DISK: &str = "node.kubernetes.io/disk-pressure";
 const PIDS: &str = "node.kubernetes.io/pid-pressure";
 const NETWORK: &str = "node.kubernetes.io/network-unavailable";
-
-pub fn resource() -> Resource {
-    Resource::new("", "v1", "nodes")
-}
 
 pub fn is_ready(node: &Node) -> bool {
     ready_status(node) == Some("True")
@@ -92,8 +90,6 @@ fn ready_status(node: &Node) -> Option<&str> {
     let conditions = node.status.as_ref()?.conditions.as_ref()?;
     conditions.iter().find(|c| c.type_ == "Ready").map(|c| c.status.as_str())
 }
-
-const TTL: &str = "node.alpha.kubernetes.io/ttl";
 
 /// How long an agent may keep what it knows of secrets and settings, seconds: not at all, because it is told of changes. Agents of
 /// Kubernetes read this annotation. True if it had to be written.
@@ -130,23 +126,6 @@ fn mark_unknown(c: &Context<'_>, node: &Arc<Node>, since: Timestamp, plan: &mut 
     }
     plan.push(Action::Update { resource: resource(), object: value(&changed), subresource: Some("status") });
     plan.push(event(node, true, "NodeNotReady", format!("Node {} stopped sending heartbeats", name(node))));
-}
-
-fn name(node: &Node) -> &str {
-    node.metadata.name.as_deref().unwrap_or_default()
-}
-
-fn event(node: &Node, warning: bool, reason: &'static str, message: String) -> Action {
-    let uid = node.metadata.uid.clone().unwrap_or_default();
-    Action::Event(EventNote {
-        resource: resource(),
-        kind: "Node".into(),
-        key: Key::new("", name(node)),
-        uid,
-        warning,
-        reason,
-        message,
-    })
 }
 
 /// The taints that follow from the node's state, kept in step with it.

@@ -86,10 +86,9 @@ fn free(range: PodRange, view: &View) -> impl Iterator<Item = String> + use<> {
     };
     let below = 128_u32.saturating_sub(range.node_prefix.into());
     let span = |text: &String| {
-        let (base, prefix) = text.split_once('/')?;
-        let base = top(base.parse().ok().filter(|base: &IpAddr| base.is_ipv4() == range.base.is_ipv4())?);
-        let rest = u128::MAX.unbounded_shr(prefix.parse().ok()?);
-        Some(((base & !rest).unbounded_shr(below), (base | rest).unbounded_shr(below)))
+        let taken = skiff_types::cidr::Cidr::lenient(text).filter(|taken| taken.is_of_family(range.base))?;
+        let (first, rest) = (top(taken.base()), u128::MAX.unbounded_shr(taken.prefix().into()));
+        Some((first.unbounded_shr(below), (first | rest).unbounded_shr(below)))
     };
     let specs = view.nodes.values().filter_map(|node| node.spec.as_ref());
     let mut taken: Vec<_> =

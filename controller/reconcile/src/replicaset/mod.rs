@@ -1,5 +1,6 @@
 //! ReplicaSets, and ReplicationControllers, their older form: as many active pods as the spec asks for, made and removed in bulk; and the counts in their status.
 
+mod members;
 mod older;
 mod rank;
 mod spares;
@@ -11,23 +12,20 @@ use crate::action::{Action, Context, Plan, value};
 use crate::owned::matches;
 use crate::parent::{BURST, Parent, Workload, create_burst};
 use crate::{Controller, Reads, backoff, pods, refusal};
-use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
+use k8s_openapi::api::apps::v1::ReplicaSet;
 use rank::related_per_node;
-use serde_json::Value;
 use skiff_api::bug;
 use skiff_api::fencing::is_marked;
-use skiff_api::selector::LabelSelector;
 use skiff_view::{Change, Key, Pod, Resource, View};
 use spares::Replica;
 use status::status;
 use std::sync::Arc;
 
+use members::{Crew, SETS};
 pub(crate) use older::ReplicationControllers;
 pub(crate) use rank::rank;
 
 pub(crate) struct ReplicaSets;
-
-const SETS: Workload = Workload { group: "apps", plural: "replicasets", kind: "ReplicaSet" };
 
 impl Controller for ReplicaSets {
     fn name(&self) -> &'static str {
@@ -85,15 +83,6 @@ fn owners_on_lost_node(view: &View, node: &Key, workload: &Workload) -> Vec<Key>
         Some(Key::new(&key.namespace, &owner.name))
     };
     view.pods_on(&node.name).filter_map(owner).collect()
-}
-
-/// Equal pods of which there shall be so many, whichever kind asks for them.
-struct Crew<'a> {
-    parent: Parent<'a>,
-    set: &'a ReplicaSet,
-    selector: &'a LabelSelector,
-    /// The whole object, with another status.
-    with_status: &'a dyn Fn(ReplicaSetStatus) -> Value,
 }
 
 impl Crew<'_> {

@@ -6,6 +6,7 @@
 
 mod absence;
 mod claims;
+mod members;
 mod pod;
 mod roll;
 mod status;
@@ -14,23 +15,18 @@ mod tests;
 
 use crate::action::{Action, Context, Plan};
 use crate::owned::{self, matches};
-use crate::parent::{Parent, Workload};
-use crate::revisions::{Revision, Revisions};
+use crate::parent::Parent;
+use crate::revisions::Revisions;
 use crate::{Controller, Reads, refusal};
-use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use members::{Crew, REVISION, STATEFUL, ordinal};
 use skiff_view::{Change, Key, Pod, View};
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
 pub(crate) struct StatefulSets;
 
-const STATEFUL: Workload = Workload { group: "apps", plural: "statefulsets", kind: "StatefulSet" };
-
 /// On a revision, its hash.
 const HASH: &str = "controller.kubernetes.io/hash";
-/// On a pod, the name of its revision.
-const REVISION: &str = "controller-revision-hash";
 
 impl Controller for StatefulSets {
     fn name(&self) -> &'static str {
@@ -103,42 +99,5 @@ impl Controller for StatefulSets {
     fn refused(&self, c: &Context<'_>, key: &Key, why: &str) -> Vec<Action> {
         let Some(set) = c.view.stateful_sets.get(key) else { return Vec::new() };
         refusal::tell(Parent { workload: &STATEFUL, meta: &set.metadata }, &**set, c.now, why)
-    }
-}
-
-/// The number of a pod of the set of this name; None: it is no name of one.
-fn ordinal(set: &str, pod: &str) -> Option<i32> {
-    let digits = pod.strip_prefix(set)?.strip_prefix('-')?;
-    let is_number = digits.bytes().all(|b| b.is_ascii_digit()) && (digits == "0" || !digits.starts_with('0'));
-    digits.parse().ok().filter(|_| is_number)
-}
-
-/// A set with its pods, by their numbers.
-struct Crew<'a> {
-    parent: Parent<'a>,
-    set: &'a StatefulSet,
-    spec: &'a StatefulSetSpec,
-    /// The numbers that there shall be.
-    wanted: Range<i32>,
-    pods: BTreeMap<i32, Arc<Pod>>,
-    /// What pods below the partition are made of.
-    current: Revision,
-    updated: Revision,
-}
-
-impl<'a> Crew<'a> {
-    fn new(
-        parent: Parent<'a>,
-        set: &'a StatefulSet,
-        spec: &'a StatefulSetSpec,
-        pods: &[Arc<Pod>],
-        current: Revision,
-        updated: Revision,
-    ) -> Self {
-        let start = spec.ordinals.as_ref().and_then(|o| o.start).unwrap_or(0).max(0);
-        let wanted = start..start.saturating_add(spec.replicas.unwrap_or(1).max(0));
-        let numbered = |pod: &Arc<Pod>| Some((ordinal(parent.name(), &pod.identity.key.name)?, pod.clone()));
-        let pods = pods.iter().filter_map(numbered).collect();
-        Crew { parent, set, spec, wanted, pods, current, updated }
     }
 }

@@ -10,27 +10,18 @@
 //! Source of the rules and words: Kubernetes documentation, "Persistent Volumes" and "Storage Classes".
 
 mod claim;
+mod object;
 #[cfg(test)]
 mod tests;
 mod volume;
 
-use crate::action::{Context, EventNote, Plan};
+use crate::action::{Context, Plan};
 use crate::{Controller, Reads};
+use object::{PROVISIONED_BY, claims, note, volumes};
 use skiff_view::claims::{claim_of, volume_name};
-use skiff_view::{Change, Identity, Key, Resource, View};
+use skiff_view::{Change, Key, View};
 
 pub(crate) struct Volumes;
-
-/// On a volume: who made it, and ends it.
-const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-
-fn claims() -> Resource {
-    Resource::new("", "v1", "persistentvolumeclaims")
-}
-
-fn volumes() -> Resource {
-    Resource::new("", "v1", "persistentvolumes")
-}
 
 impl Controller for Volumes {
     fn name(&self) -> &'static str {
@@ -88,19 +79,5 @@ impl Controller for Volumes {
 
     fn plan(&self, c: &Context<'_>, key: &Key) -> Plan {
         if key.namespace.is_empty() { volume::plan(c, key) } else { claim::plan(c, key) }.unwrap_or_default()
-    }
-}
-
-/// News about a claim or a volume.
-fn note(object: &Identity, kind: &'static str, warning: bool, reason: &'static str, message: String) -> EventNote {
-    let Identity { resource, key, uid, .. } = object;
-    EventNote {
-        resource: Resource::clone(resource),
-        kind: kind.into(),
-        key: Key::clone(key),
-        uid: uid.clone(),
-        warning,
-        reason,
-        message,
     }
 }

@@ -2,21 +2,30 @@
 
 use super::asked::Roles;
 use super::kept::Bound;
-use super::params::{self, Missing};
+use super::params;
+use super::params::Missing;
 use super::shown::Shown;
+use crate::admission::AdmissionChain;
 use crate::admission::{Admission, Operation};
-use crate::state::State;
 use crate::storage::keys;
 use crate::storage::read::Fresh;
 use serde_json::{Value, json};
-use skiff_api::Kind;
 use skiff_api::admission::conditions::{Authorizer, Seen};
 use skiff_api::admission::matching::Asked;
 use skiff_api::admission::policies::{Binding, Head, namespace_object};
 use skiff_api::admission::request::{AdmissionRequest, request};
 use skiff_api::kinds::Registry;
 use skiff_api::status::Status;
+use skiff_api::{Kind, meta};
 use std::sync::Arc;
+
+/// The name that a write is about: of a new object its own, where it has one yet.
+pub(super) fn name_of(admission: &Admission<'_>, object: &Value) -> String {
+    match admission.call.name() {
+        "" => meta::name(object).to_string(),
+        name => name.to_string(),
+    }
+}
 
 /// A write, with what policies may ask about it beside the object.
 pub struct Write {
@@ -39,7 +48,7 @@ pub struct Write {
 impl Write {
     /// None for what no policy is ever asked about.
     pub async fn of(admission: &Admission<'_>, object: &Value) -> Result<Option<Write>, Status> {
-        let Admission { state, call, operation, old } = admission;
+        let Admission { chain, call, operation, old } = admission;
         let (operation, options) = match operation {
             Operation::Create => ("CREATE", "CreateOptions"),
             Operation::Update => ("UPDATE", "UpdateOptions"),
@@ -55,11 +64,11 @@ impl Write {
             _ if is_namespace => Value::Null,
             name => {
                 let key = keys::object_of("", "namespaces", "", name);
-                let found = state.read_key(&key, Fresh::Local).await?;
+                let found = chain.context.read_key(&key, Fresh::Local).await?;
                 found.map_or(Value::Null, |found| namespace_object(&found.decode()))
             }
         };
-        let roles = Roles { roles: state.policy.clone(), user: call.user.clone() };
+        let roles = Roles { roles: chain.authorizer.policy.clone(), user: call.user.clone() };
         let write = Write {
             kind: call.kind.clone(),
             name,
@@ -153,7 +162,7 @@ pub struct Cases<'p, P> {
 
 /// Finds the policies that are for a write, and their parameters.
 pub async fn find<'p, P>(
-    state: &State,
+    chain: &AdmissionChain,
     write: &Write,
     object: &Value,
     policies: &'p [Bound<P>],
@@ -163,7 +172,7 @@ pub async fn find<'p, P>(
     let (asked, kinds) = (write.asked(), &write.kinds);
     let seen = write.seen(object, &write.old, &Value::Null);
     let namespace = write.selected_by(object);
-    let mut old_forms = Shown::new(state, &write.old, &write.kind);
+    let mut old_forms = Shown::new(chain, &write.old, &write.kind);
     for (policy, bindings) in policies {
         let head = head(policy);
         let Some(shown) = head.matches.find(&asked, kinds, &seen, namespace) else { continue };
@@ -171,7 +180,7 @@ pub async fn find<'p, P>(
             if binding.matches.find(&asked, kinds, &seen, namespace).is_none() {
                 continue;
             }
-            let params = params::collect(state, kinds, head.params.as_ref(), binding, &write.in_namespace).await;
+            let params = params::collect(chain, kinds, head.params.as_ref(), binding, &write.in_namespace).await;
             let old = old_forms.form(&shown).await;
             let case =
                 Case { policy: &**policy, binding, shown: shown.clone(), old: Value::Null, params: Vec::new(), head };

@@ -22,7 +22,8 @@ pub use checked::keep;
 pub use kept::Policies;
 
 use super::Admission;
-use crate::state::State;
+use crate::admission::AdmissionChain;
+use cases::name_of;
 use cases::{Case, Cases, Write};
 use kept::Bound;
 use serde_json::{Value, json};
@@ -30,21 +31,21 @@ use shown::Shown;
 use skiff_api::admission::conditions::Sight;
 use skiff_api::admission::mutating::Mutating;
 use skiff_api::admission::validating::Validating;
+use skiff_api::defaults;
 use skiff_api::status::Status;
-use skiff_api::{defaults, meta};
 
 /// Under which key the audit hears of writes that a binding with `Audit` would have refused.
 const VALIDATION_FAILURE: &str = "validation.policy.admission.k8s.io/validation_failure";
 
 /// Lets mutating policies change an object; true when one did. With `is_again`, those that want to see what others made of it since (`reinvocationPolicy: IfNeeded`).
 pub async fn mutate(admission: &Admission<'_>, object: &mut Value, is_again: bool) -> Result<bool, Status> {
-    let policies = admission.state.policies.in_force(&admission.state.store).await?;
+    let policies = admission.chain.policies.in_force(&admission.chain.context.store).await?;
     let is_due = |(policy, _): &Bound<Mutating>| !is_again || policy.is_reinvoked;
     if object.is_null() || !policies.mutating.iter().any(is_due) {
         return Ok(false);
     }
     let Some(write) = Write::of(admission, object).await? else { return Ok(false) };
-    let Cases { all, refusals } = cases::find(admission.state, &write, object, &policies.mutating, |p| &p.head).await?;
+    let Cases { all, refusals } = cases::find(admission.chain, &write, object, &policies.mutating, |p| &p.head).await?;
     let before = object.clone();
     let mut failures: Vec<String> = refusals.iter().map(|refusal| refusal.told("policy")).collect();
     // Who wants to be asked again is, when anybody changed something.
@@ -54,7 +55,7 @@ pub async fn mutate(admission: &Admission<'_>, object: &mut Value, is_again: boo
             break;
         }
         for case in all.iter().filter(|case| !is_again || case.policy.is_reinvoked) {
-            if let Err(why) = change(admission.state, &write, case, object).await
+            if let Err(why) = change(admission.chain, &write, case, object).await
                 && case.policy.head.fails
             {
                 failures.push(case.refusal(why).told("policy"));
@@ -73,8 +74,13 @@ pub async fn mutate(admission: &Admission<'_>, object: &mut Value, is_again: boo
 }
 
 /// Carries one policy out with each of its parameters, on the object in the form that the policy is for.
-async fn change(state: &State, write: &Write, case: &Case<'_, Mutating>, object: &mut Value) -> Result<(), String> {
-    let mut shown = shown::between(state, object, &write.kind, &case.shown).await?;
+async fn change(
+    chain: &AdmissionChain,
+    write: &Write,
+    case: &Case<'_, Mutating>,
+    object: &mut Value,
+) -> Result<(), String> {
+    let mut shown = shown::between(chain, object, &write.kind, &case.shown).await?;
     let before = shown.clone();
     let complete = |changed: &mut Value| {
         skiff_api::size::check(changed, Some(&before)).map_err(|limit| limit.to_string())?;
@@ -93,24 +99,24 @@ async fn change(state: &State, write: &Write, case: &Case<'_, Mutating>, object:
     }
     // On the way there and back it may lose what the other version does not have.
     if shown != before {
-        *object = shown::between(state, &shown, &case.shown, &write.kind).await?;
+        *object = shown::between(chain, &shown, &case.shown, &write.kind).await?;
     }
     Ok(())
 }
 
 /// Refuses what a validating policy says no to; warns where that is what its binding wants.
 pub async fn validate(admission: &mut Admission<'_>, object: &Value) -> Result<(), Status> {
-    let policies = admission.state.policies.in_force(&admission.state.store).await?;
+    let policies = admission.chain.policies.in_force(&admission.chain.context.store).await?;
     if policies.validating.is_empty() {
         return Ok(());
     }
     let Some(write) = Write::of(admission, object).await? else { return Ok(()) };
     let Cases { all, refusals } =
-        cases::find(admission.state, &write, object, &policies.validating, |p| &p.head).await?;
+        cases::find(admission.chain, &write, object, &policies.validating, |p| &p.head).await?;
     let words = "ValidatingAdmissionPolicy";
     let mut denied: Vec<(String, String)> =
         refusals.iter().map(|refusal| (refusal.told(words), "Invalid".into())).collect();
-    let mut forms = Shown::new(admission.state, object, &write.kind);
+    let mut forms = Shown::new(admission.chain, object, &write.kind);
     for case in &all {
         match forms.form(&case.shown).await {
             Ok(object) => judge(admission, &write, case, &object, &mut denied),
@@ -181,13 +187,5 @@ fn judge(
             );
             admission.call.annotations.push((format!("{policy}/{key}"), value));
         }
-    }
-}
-
-/// The name that a write is about: of a new object its own, where it has one yet.
-fn name_of(admission: &Admission<'_>, object: &Value) -> String {
-    match admission.call.name() {
-        "" => meta::name(object).to_string(),
-        name => name.to_string(),
     }
 }

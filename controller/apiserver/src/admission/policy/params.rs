@@ -2,8 +2,8 @@
 //!
 //! Source: Kubernetes API reference, `ParamRef`.
 
+use crate::admission::AdmissionChain;
 use crate::custom::convert;
-use crate::state::State;
 use crate::storage::encode::Stored;
 use crate::storage::keys;
 use crate::storage::read::Fresh;
@@ -29,7 +29,7 @@ impl From<Status> for Missing {
 
 /// All of them; one that is null, where the policy takes none or the binding gives none. None where the binding is content without.
 pub async fn collect(
-    state: &State,
+    chain: &AdmissionChain,
     kinds: &Registry,
     wanted: Option<&ParamKind>,
     binding: &Binding,
@@ -43,13 +43,13 @@ pub async fn collect(
     };
     let namespace = namespace_of(&kind, reference, namespace).map_err(Missing::Wrong)?;
     let found = match reference.name.as_str() {
-        "" => selected(state, &kind, namespace, reference).await?,
+        "" => selected(chain, &kind, namespace, reference).await?,
         name => {
-            let mut found = state.read(&kind, namespace, name, Fresh::Local).await?;
+            let mut found = chain.context.read(&kind, namespace, name, Fresh::Local).await?;
             if found.is_none() {
-                found = state.read(&kind, namespace, name, Fresh::Linearizable).await?;
+                found = chain.context.read(&kind, namespace, name, Fresh::Linearizable).await?;
             }
-            let found = converted(state, &kind, found.into_iter().collect()).await?;
+            let found = converted(chain, &kind, found.into_iter().collect()).await?;
             found.iter().map(Stored::decode).collect()
         }
     };
@@ -73,13 +73,18 @@ fn namespace_of<'a>(kind: &Kind, reference: &'a ParamRef, namespace: &'a str) ->
 }
 
 /// Nobody may be there who knows how they look in that version. That is a fault of the binding, not of the store: a policy that fails open lets pass.
-async fn converted(state: &State, kind: &Kind, found: Vec<Stored>) -> Result<Vec<Stored>, Missing> {
+async fn converted(chain: &AdmissionChain, kind: &Kind, found: Vec<Stored>) -> Result<Vec<Stored>, Missing> {
     let told = |status: Status| Missing::Wrong(format!("failed to convert params: {}", status.message));
-    convert::to_kind(state, kind, found).await.map_err(told)
+    convert::to_kind(&chain.converter, kind, found).await.map_err(told)
 }
 
-async fn selected(state: &State, kind: &Kind, namespace: &str, reference: &ParamRef) -> Result<Vec<Value>, Missing> {
-    let found = state.scan(&keys::scope(kind, namespace)).await?;
-    let objects = converted(state, kind, found.kvs.iter().map(Stored::of).collect()).await?;
+async fn selected(
+    chain: &AdmissionChain,
+    kind: &Kind,
+    namespace: &str,
+    reference: &ParamRef,
+) -> Result<Vec<Value>, Missing> {
+    let found = chain.context.scan(&keys::scope(kind, namespace)).await?;
+    let objects = converted(chain, kind, found.kvs.iter().map(Stored::of).collect()).await?;
     Ok(objects.iter().map(Stored::decode).filter(|object| reference.selects(object)).collect())
 }

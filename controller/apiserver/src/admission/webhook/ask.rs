@@ -86,13 +86,13 @@ async fn outcome(
         unanswered(400, format!("could not create admission objects: {why}"))
     })?;
     let old_object = subject.shown(kind, &subject.old).await.map_err(refused)?;
-    let uid = new_uid(&subject.state.config.outside);
+    let uid = new_uid(&subject.chain.context.config.outside);
     let body = subject.question(&uid, kind, object, &old_object).review(version).to_string().into();
     let question = Question { body, seconds_max: webhook.timeout_seconds, answer_bytes_max: ANSWER_BYTES_MAX };
-    let answer = subject.state.reach.post(endpoint, &question).await;
+    let answer = subject.chain.reach.post(endpoint, &question).await;
     let answer = answer.map_err(|none| unanswered(none.code, format!("failed to call webhook: {}", none.why)))?;
     let asked = Asked { webhook: &webhook.name, uid: &uid, version, mutates: step == Step::Admit };
-    asked.read(&answer).map_err(|why| unanswered(503, why))
+    asked.read(&answer).map_err(|why| unanswered(503, why.into()))
 }
 
 impl Called {
@@ -130,7 +130,7 @@ impl Called {
         let is_rejected = settled.is_err();
         let (step, webhook) = (step.name(), webhook.name.as_str());
         let told = metrics::Admission { webhook, step, operation, code, is_unanswered, is_rejected, took };
-        admission.state.metrics.webhooks.admission(&told);
+        admission.chain.metrics.webhooks.admission(&told);
         settled
     }
 }

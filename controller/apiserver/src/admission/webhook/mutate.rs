@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// Asks those that are due in this round. `object` is null for a deletion.
 pub async fn mutate(admission: &mut Admission<'_>, object: &mut Value, rounds: &mut Rounds) -> Result<(), Status> {
-    let webhooks = admission.state.webhooks.mutating(&admission.state.store).await?;
+    let webhooks = admission.chain.webhooks.mutating(&admission.chain.context.store).await?;
     if webhooks.is_empty() {
         return Ok(());
     }

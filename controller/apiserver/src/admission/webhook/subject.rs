@@ -2,8 +2,8 @@
 
 use super::super::policy::Roles;
 use super::super::{Admission, Operation};
+use crate::admission::AdmissionChain;
 use crate::custom::convert;
-use crate::state::State;
 use crate::storage::keys;
 use crate::storage::read::Fresh;
 use crate::sub::scale_form::{Places, scale_of, set};
@@ -22,7 +22,7 @@ use tokio::sync::OnceCell;
 
 /// A write that webhooks may be for.
 pub struct Subject<'a> {
-    pub state: &'a State,
+    pub chain: &'a AdmissionChain,
     /// The kind that the client writes by.
     pub kind: Arc<Kind>,
     kinds: Arc<Registry>,
@@ -60,7 +60,7 @@ impl<'a> Subject<'a> {
             Operation::Connect => (Value::Null, false),
         };
         let subject = Subject {
-            state: admission.state,
+            chain: admission.chain,
             kind: call.kind.clone(),
             kinds: call.kinds.clone(),
             subresource: call.info.subresource.clone(),
@@ -71,7 +71,7 @@ impl<'a> Subject<'a> {
             options,
             is_dry_run,
             old: Cow::Owned(Value::Null),
-            authorizer: Arc::new(Roles { roles: admission.state.policy.clone(), user: call.user.clone() }),
+            authorizer: Arc::new(Roles { roles: admission.chain.authorizer.policy.clone(), user: call.user.clone() }),
             home: OnceCell::new(),
         };
         let old = admission.old.map_or(Cow::Owned(Value::Null), |old| subject.form(old));
@@ -165,9 +165,9 @@ impl<'a> Subject<'a> {
                 return Ok(object.clone());
             }
             let key = keys::object_of("", "namespaces", "", &self.namespace);
-            let mut found = self.state.read_key(&key, Fresh::Local).await?;
+            let mut found = self.chain.context.read_key(&key, Fresh::Local).await?;
             if found.is_none() {
-                found = self.state.read_key(&key, Fresh::Linearizable).await?;
+                found = self.chain.context.read_key(&key, Fresh::Linearizable).await?;
             }
             found.map(|found| found.decode()).ok_or_else(|| Status::not_found("", "namespaces", &self.namespace))
         };
@@ -178,7 +178,7 @@ impl<'a> Subject<'a> {
     pub async fn shown(&self, kind: &Kind, object: &Value) -> Result<Value, Status> {
         match self.speaks_other() {
             true => Ok(object.clone()),
-            false => convert::value(self.state, kind, object).await,
+            false => convert::value(&self.chain.converter, kind, object).await,
         }
     }
 

@@ -9,7 +9,7 @@ use skiff_api::status::Status;
 
 /// Asks all that the write is for. `object` is null for a deletion.
 pub async fn validate(admission: &mut Admission<'_>, object: &Value) -> Result<(), Status> {
-    let webhooks = admission.state.webhooks.validating(&admission.state.store).await?;
+    let webhooks = admission.chain.webhooks.validating(&admission.chain.context.store).await?;
     if webhooks.is_empty() {
         return Ok(());
     }

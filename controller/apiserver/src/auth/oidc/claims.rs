@@ -210,7 +210,7 @@ impl Rules {
 fn source(from: Option<&Source>, claims: &Value, part: &str) -> Result<Value, String> {
     match from {
         None => Ok(Value::Null),
-        Some(Source::Expression(read)) => read.value(claims),
+        Some(Source::Expression(read)) => Ok(read.value(claims)?),
         Some(Source::Claim { name, prefix }) => match claims.get(name) {
             None if part == "groups" => Ok(Value::Null),
             None => Err(format!("parse {part} claim {name:?}: claim not present")),

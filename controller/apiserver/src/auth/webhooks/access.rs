@@ -6,7 +6,6 @@ use super::kept::Kept;
 use crate::auth::rbac::{Attributes, Decision};
 use crate::auth::user::UserInfo;
 use crate::reach::{Followed, Question, Reach};
-use crate::settings;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use skiff_api::expression::{Expression, Gives, Over};
@@ -73,8 +72,8 @@ pub struct AccessWebhook {
 
 /// A field's duration.
 fn duration(at: &str, text: &str, problems: &mut Vec<FieldError>) -> Duration {
-    settings::duration(text).unwrap_or_else(|why| {
-        problems.push(FieldError::invalid(at, text, why));
+    skiff_types::duration::parse(text).unwrap_or_else(|why| {
+        problems.push(FieldError::invalid(at, text, why.to_string()));
         Duration::ZERO
     })
 }
@@ -185,7 +184,8 @@ impl AccessWebhook {
             return Ok(true);
         }
         let spec = as_conditions_see(spec.clone());
-        let found: Vec<Result<Value, String>> = self.conditions.iter().map(|read| read.value(&spec)).collect();
+        let found: Vec<Result<Value, String>> =
+            self.conditions.iter().map(|read| read.value(&spec).map_err(String::from)).collect();
         if found.iter().flatten().any(|holds| *holds != true) {
             return Ok(false);
         }

@@ -1,0 +1,314 @@
+//! The expressions a rule is made of. They talk to one another through registers of four bytes each, numbered from [`REG_1`]
+//! (`NFT_REG32_00` in the kernel's header); a longer value lies in consecutive ones.
+
+use std::net::IpAddr;
+
+use crate::nft::data::{Data, Verdict, write_data};
+use crate::nft::family::Family;
+use crate::wire::Message;
+use skiff_types::cidr::{Cidr, octets};
+
+/// The first register.
+pub const REG_1: u32 = 8;
+
+/// The register behind the name of a device, which takes the first four.
+pub const REG_BEHIND_NAME: u32 = 12;
+
+/// The n-th register of four bytes, from 0.
+pub const REG: [u32; 4] = [8, 9, 10, 11];
+
+/// What of a packet goes into a register.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Load {
+    Source,
+    Destination,
+    /// One byte: TCP 6, UDP 17, SCTP 132.
+    Protocol,
+    /// Of TCP, UDP or SCTP, in network byte order.
+    DestinationPort,
+    SourcePort,
+    /// One byte of a TCP header (RFC 9293, 3.1).
+    TcpFlags,
+    Mark,
+    /// The state of its connection as a bit set in this machine's byte order.
+    ConnectionState,
+    /// The status bits of its connection (`enum ip_conntrack_status`), likewise.
+    ConnectionStatus,
+    /// Whether its destination is an address of this node: `RTN_LOCAL` in this machine's byte order.
+    DestinationKind,
+    /// The name of the device it came by, 16 bytes.
+    InputName,
+    /// The name of the device it leaves by, 16 bytes.
+    OutputName,
+}
+
+/// One expression.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Expr {
+    Load(Load, u32),
+    /// Ends the rule unless the register holds the bytes.
+    Equal(u32, Vec<u8>),
+    NotEqual(u32, Vec<u8>),
+    /// Keeps the bits of a mask in place, then flips those of another.
+    Bits {
+        register: u32,
+        mask: Vec<u8>,
+        flip: Vec<u8>,
+    },
+    /// A constant into a register.
+    Put(u32, Vec<u8>),
+    SetMark(u32),
+    /// Overwrites the source address with a register and updates the checksums, without connection tracking.
+    SetSource(u32),
+    /// The same for the destination address.
+    SetDestination(u32),
+    /// Ends the rule unless the packet mark has these bits. It is the xtables match, which every version of iptables-nft can list.
+    XtMark(u32),
+    /// Ends the rule unless the set has the key in the register.
+    InSet(String, u32),
+    /// Ends the rule if the set has it.
+    NotInSet(String, u32),
+    /// [`Expr::InSet`] with an anonymous set of this batch.
+    InAnonymous {
+        set: u32,
+        from: u32,
+    },
+    /// Puts the key in a register into a set, or keeps it there, for so long from now. Ends the rule when the set is full.
+    Remember {
+        set: String,
+        from: u32,
+        seconds: u32,
+    },
+    /// Goes where the map says; ends the rule when it has no such key.
+    Verdicts(String, u32),
+    /// The data of an anonymous map of this batch into a register.
+    LookupAnonymous {
+        set: u32,
+        from: u32,
+        to: u32,
+    },
+    /// The same of a map that has a name.
+    Lookup {
+        map: String,
+        from: u32,
+        to: u32,
+    },
+    /// A random number below the modulus, in this machine's byte order.
+    Random {
+        register: u32,
+        modulus: u32,
+    },
+    /// A hash of an address, below the modulus.
+    Hash {
+        from: u32,
+        to: u32,
+        modulus: u32,
+    },
+    /// To the address in one register and the port in another.
+    DestinationNat {
+        address: u32,
+        port: u32,
+    },
+    SourceNat {
+        address: u32,
+    },
+    Masquerade,
+    RejectTcp,
+    /// ICMP port unreachable.
+    Reject,
+    Verdict(Verdict),
+}
+
+impl Expr {
+    /// Keeps the bits of a mask.
+    pub fn only(register: u32, mask: &[u8]) -> Expr {
+        Expr::Bits { register, mask: mask.to_vec(), flip: vec![0; mask.len()] }
+    }
+
+    /// The rule goes on only when a 32-bit field in host byte order has one of these bits.
+    pub fn any_bit(field: Load, bits: u32) -> Vec<Expr> {
+        vec![Expr::Load(field, REG_1), Expr::only(REG_1, &bits.to_ne_bytes()), Expr::NotEqual(REG_1, vec![0; 4])]
+    }
+
+    /// The rule goes on only when the name of a device begins with this text.
+    pub fn name_begins(device: Load, prefix: &str) -> Vec<Expr> {
+        vec![Expr::Load(device, REG_1), Expr::Equal(REG_1, prefix.into())]
+    }
+
+    /// Sets bits of the packet mark and keeps the others.
+    pub fn add_to_mark(bits: u32) -> Vec<Expr> {
+        let (mask, flip) = ((!bits).to_ne_bytes().to_vec(), bits.to_ne_bytes().to_vec());
+        vec![Expr::Load(Load::Mark, REG_1), Expr::Bits { register: REG_1, mask, flip }, Expr::SetMark(REG_1)]
+    }
+
+    /// The rule goes on only when an address field is inside (or outside) a range.
+    pub fn within(field: Load, range: Cidr, inside: bool) -> Vec<Expr> {
+        let base = octets(range.base());
+        vec![
+            Expr::Load(field, REG_1),
+            Expr::only(REG_1, &octets(range.mask())),
+            if inside { Expr::Equal(REG_1, base) } else { Expr::NotEqual(REG_1, base) },
+        ]
+    }
+
+    /// The rule goes on only when an address field is this one.
+    pub fn address_is(field: Load, address: impl Into<IpAddr>) -> Vec<Expr> {
+        vec![Expr::Load(field, REG_1), Expr::Equal(REG_1, octets(address.into()))]
+    }
+
+    pub(super) fn write(&self, out: &mut Message, family: Family) {
+        let mut named = |name: &str, fill: &dyn Fn(&mut Message)| {
+            out.text(1, name).nest(2, |data| fill(data));
+        };
+        match self {
+            Expr::Load(load, register) => write_load(*load, *register, family, &mut named),
+            Expr::Equal(register, bytes) => named("cmp", &|data| compare(data, *register, 0, bytes)),
+            Expr::NotEqual(register, bytes) => named("cmp", &|data| compare(data, *register, 1, bytes)),
+            Expr::Bits { register, mask, flip } => named("bitwise", &|data| {
+                data.number_be(1, *register).number_be(2, *register).number_be(3, mask.len() as u32);
+                data.nest(4, |value| write_data(value, &Data::Value(mask.to_vec())));
+                data.nest(5, |value| write_data(value, &Data::Value(flip.to_vec())));
+            }),
+            Expr::Put(register, bytes) => named("immediate", &|data| {
+                data.number_be(1, *register).nest(2, |value| write_data(value, &Data::Value(bytes.clone())));
+            }),
+            Expr::SetMark(register) => set_mark(&mut named, *register),
+            Expr::SetSource(register) => set_address(&mut named, *register, family, 0),
+            Expr::SetDestination(register) => set_address(&mut named, *register, family, family.address().1),
+            Expr::XtMark(bits) => xt_mark(&mut named, *bits),
+            Expr::InSet(set, from) => lookup(&mut named, set, *from, &|_| {}),
+            Expr::NotInSet(set, from) => lookup(&mut named, set, *from, &|data| {
+                data.number_be(5, LOOKUP_INVERTED);
+            }),
+            Expr::InAnonymous { set, from } => lookup(&mut named, "__set%d", *from, &|data| {
+                data.number_be(4, *set);
+            }),
+            Expr::Verdicts(set, from) => lookup(&mut named, set, *from, &|data| {
+                data.number_be(3, 0);
+            }),
+            Expr::LookupAnonymous { set, from, to } => lookup(&mut named, "__map%d", *from, &|data| {
+                data.number_be(3, *to).number_be(4, *set);
+            }),
+            Expr::Lookup { map, from, to } => lookup(&mut named, map, *from, &|data| {
+                data.number_be(3, *to);
+            }),
+            Expr::Random { register, modulus } => named("numgen", &|data| {
+                data.number_be(1, *register).number_be(2, *modulus).number_be(3, 1).number_be(4, 0);
+            }),
+            Expr::Hash { from, to, modulus } => named("hash", &|data| {
+                data.number_be(1, *from).number_be(2, *to).number_be(3, family.address().1).number_be(4, *modulus);
+                // A seed that does not change, so that rules written again send a client where it was sent before.
+                data.number_be(5, 0x5ca1_ab1e).number_be(6, 0).number_be(7, 0);
+            }),
+            Expr::DestinationNat { address, port } => named("nat", &|data| {
+                data.number_be(1, 1).number_be(2, family as u32).number_be(3, *address).number_be(5, *port);
+            }),
+            Expr::SourceNat { address } => named("nat", &|data| {
+                data.number_be(1, 0).number_be(2, family as u32).number_be(3, *address);
+            }),
+            Expr::Masquerade => named("masq", &|data| {
+                // Random source ports: two flows never race for the same one.
+                data.number_be(1, 16);
+            }),
+            Expr::RejectTcp => reject(&mut named, 1, 0),
+            Expr::Reject => reject(&mut named, 0, family.port_unreachable()),
+            Expr::Remember { set, from, seconds } => remember(&mut named, set, *from, *seconds),
+            Expr::Verdict(verdict) => named("immediate", &|data| {
+                data.number_be(1, 0).nest(2, |value| write_data(value, &Data::Verdict(verdict.clone())));
+            }),
+        }
+    }
+}
+
+/// NFT_LOOKUP_F_INV: what the set does not have.
+const LOOKUP_INVERTED: u32 = 1;
+const META_MARK: u32 = 3;
+const META_INPUT_NAME: u32 = 6;
+const META_OUTPUT_NAME: u32 = 7;
+const META_L4PROTO: u32 = 16;
+const NETWORK: u32 = 1;
+const TRANSPORT: u32 = 2;
+
+fn compare(data: &mut Message, register: u32, operation: u32, bytes: &[u8]) {
+    data.number_be(1, register).number_be(2, operation);
+    data.nest(3, |value| write_data(value, &Data::Value(bytes.to_vec())));
+}
+
+/// Writes an expression of a name, with the data that the filler adds.
+type Writer<'a> = dyn FnMut(&str, &dyn Fn(&mut Message)) + 'a;
+
+fn lookup(named: &mut Writer<'_>, set: &str, from: u32, more: &dyn Fn(&mut Message)) {
+    named("lookup", &|data| {
+        data.text(1, set).number_be(2, from);
+        more(data);
+    });
+}
+
+fn set_mark(named: &mut Writer<'_>, register: u32) {
+    named("meta", &|data| {
+        data.number_be(2, META_MARK).number_be(3, register);
+    });
+}
+
+/// `offset` counts from the source address.
+fn set_address(named: &mut Writer<'_>, register: u32, family: Family, offset: u32) {
+    const IN_PSEUDO_HEADER: u32 = 1;
+    // Only IPv4 has a header checksum (NFT_PAYLOAD_CSUM_INET).
+    let (checksum, checksum_offset) = if family == Family::Ipv4 { (1, 10) } else { (0, 0) };
+    named("payload", &|data| {
+        data.number_be(5, register).number_be(2, NETWORK).number_be(3, family.source_offset() + offset);
+        data.number_be(4, family.address().1).number_be(6, checksum).number_be(7, checksum_offset);
+        data.number_be(8, IN_PSEUDO_HEADER);
+    });
+}
+
+fn xt_mark(named: &mut Writer<'_>, bits: u32) {
+    named("match", &|data| {
+        // struct xt_mark_mtinfo1: mark, mask, invert, padding.
+        data.text(1, "mark").number_be(2, 1).attr(3, [bits, bits, 0, 0].map(u32::to_ne_bytes).as_flattened());
+    });
+}
+
+fn reject(named: &mut Writer<'_>, how: u32, code: u8) {
+    named("reject", &|data| {
+        data.number_be(1, how).attr(2, &[code]);
+    });
+}
+
+fn remember(named: &mut Writer<'_>, set: &str, from: u32, seconds: u32) {
+    const UPDATE: u32 = 1;
+    named("dynset", &|data| {
+        data.text(1, set).number_be(3, UPDATE).number_be(4, from).attr(6, &(u64::from(seconds) * 1000).to_be_bytes());
+    });
+}
+
+fn write_load(load: Load, register: u32, family: Family, named: &mut Writer<'_>) {
+    let (source, (_, bytes)) = (family.source_offset(), family.address());
+    let mut payload = |base: u32, offset: u32, length: u32| {
+        named("payload", &|data| {
+            data.number_be(1, register).number_be(2, base).number_be(3, offset).number_be(4, length);
+        });
+    };
+    match load {
+        Load::Source => payload(NETWORK, source, bytes),
+        Load::Destination => payload(NETWORK, source + bytes, bytes),
+        Load::DestinationPort => payload(TRANSPORT, 2, 2),
+        Load::SourcePort => payload(TRANSPORT, 0, 2),
+        Load::TcpFlags => payload(TRANSPORT, 13, 1),
+        Load::Protocol | Load::Mark | Load::InputName | Load::OutputName => named("meta", &|data| {
+            let key = match load {
+                Load::Protocol => META_L4PROTO,
+                Load::Mark => META_MARK,
+                Load::InputName => META_INPUT_NAME,
+                _ => META_OUTPUT_NAME,
+            };
+            data.number_be(1, register).number_be(2, key);
+        }),
+        Load::ConnectionState | Load::ConnectionStatus => named("ct", &|data| {
+            data.number_be(1, register).number_be(2, if load == Load::ConnectionState { 0 } else { 2 });
+        }),
+        Load::DestinationKind => named("fib", &|data| {
+            data.number_be(1, register).number_be(2, 3).number_be(3, 2);
+        }),
+    }
+}

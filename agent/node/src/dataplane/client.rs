@@ -1,0 +1,72 @@
+//! The agent's connection to one data plane process, which it has adopted or started.
+
+use super::protocol::{self, Status, Update};
+use crate::tables::Tables;
+use anyhow::Context as _;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::path::Path;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::UnixStream;
+
+/// A process that does not respond for this many seconds is killed.
+const RESPONSE_TIMEOUT_S: u32 = 10;
+
+pub struct Client {
+    stream: UnixStream,
+    pid: Option<i32>,
+    /// The state that the process has received on this connection.
+    sent: Option<Arc<Tables>>,
+}
+
+impl Client {
+    /// Connects to the running process, which logs to this agent's stderr from now on.
+    pub async fn adopt(dir: &Path) -> std::io::Result<Client> {
+        let stream = protocol::connect(dir).await?;
+        protocol::write_tag_with(&stream, protocol::AGENT, std::io::stderr().as_fd()).await?;
+        Ok(Client { pid: stream.peer_cred()?.pid(), stream, sent: None })
+    }
+
+    /// Starts a process. After its first update it takes over from the running one, if there is one.
+    pub async fn spawn(dir: &Path, config: &str) -> anyhow::Result<Client> {
+        let program = tokio::task::spawn_blocking(skiff_runtime::Runtime::program_copy).await??;
+        let _ = std::fs::remove_file(dir.join(protocol::LOG_FILE));
+        let (stream, theirs) = UnixStream::pair()?;
+        let mut command = tokio::process::Command::new(program);
+        command.arg0(protocol::PROGRAM).arg(std::path::absolute(dir)?).env(protocol::CONFIG_VARIABLE, config);
+        command.current_dir("/").stdin(OwnedFd::from(theirs.into_std()?)).stdout(Stdio::null());
+        let mut child = command.spawn().context("starting it")?;
+        let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
+        tokio::spawn(async move { child.wait().await });
+        Ok(Client { stream, pid, sent: None })
+    }
+
+    /// Brings the process up to `tables`; without tables it keeps its state. Returns its status, and whether anything changed.
+    pub async fn sync(&mut self, tables: Option<Arc<Tables>>, node: &str) -> anyhow::Result<(Status, bool)> {
+        let update = tables.as_ref().map(|now| Update::between(self.sent.as_deref(), now, node)).unwrap_or_default();
+        self.sent = tables;
+        let exchange = async {
+            protocol::write(&mut self.stream, &update).await?;
+            protocol::read(&mut self.stream).await
+        };
+        // Counted in steps, so that a pause of this process or of the machine counts as one second only.
+        let deadline = async {
+            for _ in 0..RESPONSE_TIMEOUT_S {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        };
+        tokio::select! {
+            status = exchange => Ok((status.map_err(|_| anyhow::anyhow!("it has exited"))?, !update.is_empty())),
+            () = deadline => {
+                // The connection is still open, so the pid is still that process's. It is 0 in another PID namespace.
+                if let Some(pid) = self.pid.filter(|pid| *pid > 0) {
+                    let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+                }
+                anyhow::bail!("it did not respond for {RESPONSE_TIMEOUT_S} s and was killed")
+            }
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! What this node serves to the outside, as it follows from the tables: which requests go to which pods, and with which certificates.
+
+use crate::tables::Tables;
+use k8s_openapi::api::core::v1::{Secret, Service, ServicePort};
+use skiff_api::ingress;
+use skiff_ingress::certificates::Pair;
+use skiff_ingress::{Backend, Routes, Speaks, Table};
+use skiff_network::rules;
+use skiff_pods::Key;
+use skiff_routing::{Port, Target};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// Brings `table` in step with `now`. It was with `before`, from which these services differ. Where this `node` is to serve nothing, it is told of no certificates
+/// either, and the table is empty.
+pub fn follow(table: &mut Table, before: &Tables, now: &Tables, services: &BTreeSet<Key>, node: &str) {
+    if !serves(now, node) {
+        *table = Table::default();
+        return;
+    }
+    let is_rerouted = before.ingresses != now.ingresses || before.routing != now.routing || !serves(before, node);
+    if is_rerouted {
+        table.routes =
+            Arc::new(Routes::new(now.ingresses.values().map(Arc::as_ref), now.routing.values().map(Arc::as_ref)));
+        table.keep_targets();
+    }
+    if is_rerouted || before.desired.secrets.differences(&now.desired.secrets).next().is_some() {
+        let secret = |namespace: &str, name: &str| pair(now.desired.secrets.get(&(namespace.into(), name.into()))?);
+        table.certificates = Arc::new(table.certificates.next(&table.routes, secret));
+    }
+    let routes = table.routes.clone();
+    for target in routes.targets() {
+        let service = (target.namespace.clone(), target.service.clone());
+        if is_rerouted || services.contains(&service) {
+            table.set_backend(target, backend(target, &service, now));
+        }
+    }
+}
+
+fn serves(tables: &Tables, node: &str) -> bool {
+    let node = tables.nodes.get(&(String::new(), node.to_owned()));
+    node.is_some_and(|node| !ingress::ports(node).is_empty())
+}
+
+pub fn pair(secret: &Secret) -> Option<Pair> {
+    let part = |name: &str| secret.data.as_ref()?.get(name).map(|bytes| bytes.0.clone());
+    Some(Pair { certificate: part("tls.crt")?, key: part("tls.key")? })
+}
+
+fn backend(target: &Target, service: &Key, now: &Tables) -> Option<Backend> {
+    let port = port(now.desired.services.get(service)?, &target.port)?;
+    let endpoints = rules::endpoints(port, &now.slices_of(service));
+    let endpoints = endpoints.into_iter().map(|endpoint| SocketAddr::from((endpoint.ip, endpoint.port))).collect();
+    Some(Backend { endpoints, speaks: Speaks::of(port.app_protocol.as_deref()) })
+}
+
+fn port<'s>(service: &'s Service, wanted: &Port) -> Option<&'s ServicePort> {
+    let protocol = if matches!(wanted, Port::Udp(_)) { "UDP" } else { "TCP" };
+    let ports = service.spec.as_ref()?.ports.iter().flatten();
+    ports.filter(|port| port.protocol.as_deref().unwrap_or("TCP") == protocol).find(|port| match wanted {
+        Port::Number(number) | Port::Udp(number) => port.port == i32::from(*number),
+        Port::Name(name) => port.name.as_ref() == Some(name),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+    use skiff_api::ingress::{EXCLUDED, PORTS, WITHHELD};
+    use skiff_proto::fleet::Object;
+
+    #[test]
+    fn a_node_that_is_to_serve_nothing_has_an_empty_table() {
+        let object = |resource: &str, name: &str, json: Value| {
+            let json = json.to_string().into_bytes().into();
+            Object { resource: resource.into(), name: name.into(), json, ..Object::default() }
+        };
+        let backend = json!({"service": {"name": "s", "port": {"number": 80}}});
+        let ingress = object("ingresses", "i", json!({"metadata": {}, "spec": {"defaultBackend": backend}}));
+        let (mut table, mut now) = (Table::default(), Tables::default());
+        now.apply(&[ingress], 1, true);
+        let mut check = |labels: Value, expect: bool| {
+            let before = now.clone();
+            let node = json!({"metadata": {"labels": labels, "annotations": {PORTS: "80,443"}}});
+            now.apply(&[object("nodes", "n", node)], 2, false);
+            follow(&mut table, &before, &now, &BTreeSet::new(), "n");
+            assert_eq!(table.routes.has_ingresses(), expect, "{labels}");
+        };
+        check(json!({}), true);
+        check(json!({EXCLUDED: ""}), false);
+        check(json!({}), true);
+        check(json!({WITHHELD: ""}), false);
+    }
+}

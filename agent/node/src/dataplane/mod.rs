@@ -1,0 +1,203 @@
+//! The data plane process: cluster DNS, the Ingress and Gateway proxy, and health check ports, in a process that outlives the agent.
+//!
+//! The agent starts one per node, sends it every change of Services, endpoints and routes, and restarts it if it dies. Without an agent it
+//! serves its last state. An agent with another binary or other options starts a new process as soon as it has the cluster's state; the new
+//! process takes over the listening sockets and the old one drains (docs/data-plane.md).
+//!
+//! This file and `client` run in the agent. `protocol` is shared, and the other modules run in the data plane process.
+
+mod client;
+mod dns;
+mod health;
+mod ingress;
+mod process;
+mod protocol;
+mod served;
+mod services;
+
+pub use process::maybe_run;
+#[cfg(test)]
+pub(super) use {protocol::Update, served::Served};
+
+use super::Options;
+use super::link::Link;
+use super::machine::Condition;
+use super::tables::Tables;
+use anyhow::Context as _;
+use client::Client;
+use protocol::{Config, Status};
+use skiff_daemon::supervise;
+use skiff_proto::fleet::Welcome;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+/// The agent requests the status this often, and sooner after a change, because ports open asynchronously.
+const POLL_EVERY: Duration = Duration::from_secs(1);
+const POLL_AFTER_CHANGE: Duration = Duration::from_millis(50);
+/// The backoff between restarts, which starts over after a process has run for the longest delay.
+const RESTART_MIN: Duration = Duration::from_millis(20);
+const RESTART_MAX: Duration = Duration::from_secs(5);
+/// How long the agent's start and a metrics request wait for the process.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The agent's handle on the process. Cheap to clone.
+#[derive(Clone)]
+pub struct DataPlane(Arc<Inner>);
+
+struct Inner {
+    link: Link,
+    node: String,
+    /// The [`Config`] as JSON.
+    config: String,
+    /// A sequence number, and the state to serve: None until a server has sent it.
+    wanted: watch::Sender<(u64, Option<Arc<Tables>>)>,
+    /// No request is routed by a state older than this sequence number.
+    applied: watch::Sender<u64>,
+    /// None while no process is running.
+    status: watch::Sender<Option<Status>>,
+}
+
+impl DataPlane {
+    /// Adopts or starts the process and supervises it from now on. The network must have put the cluster DNS address on the loopback device.
+    pub(super) fn start(
+        options: &Options,
+        welcome: &Welcome,
+        runtime: &skiff_runtime::Runtime,
+        link: &Link,
+    ) -> anyhow::Result<DataPlane> {
+        let config = Config {
+            build: build()?,
+            node: options.node.clone(),
+            cgroup: runtime.helper_cgroup(),
+            dns_ip: welcome.cluster_dns.parse().context("the cluster DNS address from the server")?,
+            cluster_domain: welcome.cluster_domain.clone(),
+            dns_upstreams: options.network.dns_upstream.iter().map(ToString::to_string).collect(),
+            http_port: options.ingress.http,
+            https_port: options.ingress.https,
+            proxy_protocol_from: options.network.ingress_proxy_protocol_from.iter().map(ToString::to_string).collect(),
+        };
+        let dataplane = DataPlane(Arc::new(Inner {
+            link: link.clone(),
+            node: options.node.clone(),
+            config: serde_json::to_string(&config)?,
+            wanted: watch::Sender::default(),
+            applied: watch::Sender::default(),
+            status: watch::Sender::default(),
+        }));
+        let inner = dataplane.0.clone();
+        tokio::spawn(supervise::forever("dataplane", move || inner.clone().supervise()));
+        Ok(dataplane)
+    }
+
+    /// Waits, for a limited time, until the process runs.
+    pub(super) async fn started(&self) {
+        drop(timeout(WAIT_MAX, self.0.status.subscribe().wait_for(Option::is_some)).await);
+    }
+
+    pub(super) fn publish(&self, tables: Arc<Tables>) {
+        self.0.wanted.send_modify(|wanted| *wanted = (wanted.0 + 1, Some(tables)));
+    }
+
+    /// Waits until new requests are served by everything published so far.
+    pub(super) async fn caught_up(&self) {
+        let sequence = self.0.wanted.borrow().0;
+        drop(self.0.applied.subscribe().wait_for(|applied| *applied >= sequence).await);
+    }
+
+    /// HTTP responses of the current process, by the first digit of their status code.
+    pub(super) async fn responses(self) -> [u64; 6] {
+        self.0.wanted.send_modify(|wanted| wanted.0 += 1);
+        let _ = timeout(WAIT_MAX, self.caught_up()).await;
+        self.0.status.borrow().as_ref().and_then(|status| status.responses[..].try_into().ok()).unwrap_or_default()
+    }
+
+    /// What is wrong with cluster DNS: failing upstream resolvers, or no listener.
+    pub(super) fn complaints(&self) -> Vec<String> {
+        let absent =
+            || vec!["the data plane process, which serves cluster DNS, is not running (see the agent's log)".into()];
+        self.0.status.borrow().as_ref().map_or_else(absent, |status| status.dns_problems.clone())
+    }
+}
+
+impl Inner {
+    async fn supervise(self: Arc<Self>) {
+        let (mut delay, mut logged) = (RESTART_MIN, String::new());
+        loop {
+            let begun = Instant::now();
+            let Err(error) = self.drive().await;
+            self.status.send_replace(None);
+            if begun.elapsed() > RESTART_MAX {
+                (delay, logged) = (RESTART_MIN, String::new());
+            }
+            let error = format!("{error:#}");
+            if error != logged {
+                tracing::warn!("restarting the data plane process (DNS and Ingress): {error}");
+                logged = error;
+            }
+            tokio::time::sleep(delay).await;
+            delay = RESTART_MAX.min(2 * delay);
+        }
+    }
+
+    /// Keeps a process up to date until it fails.
+    async fn drive(&self) -> anyhow::Result<std::convert::Infallible> {
+        let (dir, mut wanted) = (self.link.dir(), self.wanted.subscribe());
+        let mut client = match Client::adopt(dir).await {
+            Ok(client) => client,
+            Err(_) => {
+                // No process routes by an older state, so pod deletions need not wait for one.
+                self.applied.send_replace(wanted.borrow().0);
+                Client::spawn(dir, &self.config).await?
+            }
+        };
+        loop {
+            let (sequence, tables) = wanted.borrow_and_update().clone();
+            let has_state = tables.is_some();
+            let (status, has_changed) = client.sync(tables, &self.node).await?;
+            let is_outdated = status.config != self.config;
+            self.observe(status);
+            self.applied.send_replace(sequence);
+            // Without the cluster's state, the old process serves better than a new one could.
+            if is_outdated && has_state {
+                tracing::info!(
+                    "replacing the data plane process (DNS and Ingress): the binary or its options have changed"
+                );
+                client = Client::spawn(dir, &self.config).await?;
+                continue;
+            }
+            let _ = timeout(if has_changed { POLL_AFTER_CHANGE } else { POLL_EVERY }, wanted.changed()).await;
+        }
+    }
+
+    fn observe(&self, status: Status) {
+        let condition = (!status.ingress_message.is_empty()).then(|| Condition {
+            kind: skiff_api::ingress::READY,
+            status: status.is_ingress_ready,
+            reason: if status.is_ingress_ready { "Listening" } else { "PortTaken" },
+            message: status.ingress_message.clone(),
+        });
+        // A new process reports before its ports are open, which must not cost the Ingresses this node's address.
+        let is_new = self.status.borrow().as_ref().is_none_or(|before| before.config != status.config);
+        if condition.is_some() || !is_new {
+            self.link.change_state(|state| state.ingress = condition);
+        }
+        self.status.send_replace(Some(status));
+    }
+}
+
+/// Identifies this binary, also among builds of one commit, and the environment variables that the process reads.
+fn build() -> anyhow::Result<String> {
+    let binary = std::fs::metadata("/proc/self/exe").context("reading /proc/self/exe")?;
+    let variables = ["SKIFF_LOG", "SSL_CERT_FILE", "SSL_CERT_DIR"].map(|name| std::env::var(name).unwrap_or_default());
+    Ok(format!(
+        "{} {} {}.{} {}",
+        skiff_daemon::process::version(),
+        binary.len(),
+        binary.mtime(),
+        binary.mtime_nsec(),
+        variables.join(" ")
+    ))
+}

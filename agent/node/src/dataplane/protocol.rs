@@ -1,0 +1,202 @@
+//! The control socket of the data plane process.
+//!
+//! ```text
+//!   agent:      AGENT + its stderr ─►      then in turn:  Update ─►  ◄─ Status
+//!   successor:  SUCCESSOR ─►  ◄─ SOCKET + a descriptor, ..., END      then:  DRAIN ─►  Update ─►  Update ─► ...
+//! ```
+//!
+//! The two ends may be different versions of Skiff, so messages only ever gain fields.
+
+use super::ingress;
+use crate::tables::Tables;
+use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
+use serde::{Deserialize, Serialize};
+use skiff_pods::{Key, Objects};
+use skiff_proto::fleet::Object;
+use skiff_runtime::cgroup::Cgroup;
+use std::fs::File;
+use std::io::{self, IoSlice, IoSliceMut};
+use std::net::IpAddr;
+use std::os::fd::{AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd, RawFd};
+use std::path::Path;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
+use tokio::net::{UnixListener, UnixStream};
+
+/// `argv[0]` of the process; `argv[1]` is the agent's directory.
+pub const PROGRAM: &str = "skiff-dataplane";
+/// The environment variable that holds its [`Config`] as JSON.
+pub const CONFIG_VARIABLE: &str = "SKIFF_DATAPLANE";
+/// In the agent's directory: the process's log while no agent is connected.
+pub const LOG_FILE: &str = "dataplane.log";
+
+pub const AGENT: u8 = b'A';
+pub const SUCCESSOR: u8 = b'S';
+pub const SOCKET: u8 = b'F';
+pub const END: u8 = b'E';
+pub const DRAIN: u8 = b'D';
+
+/// Fixed for the life of a process. An agent that wants another configuration replaces the process.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Config {
+    /// Identifies the binary and the environment that it reads.
+    pub build: String,
+    pub node: String,
+    pub cgroup: Cgroup,
+    pub dns_ip: IpAddr,
+    pub cluster_domain: String,
+    pub dns_upstreams: Vec<String>,
+    pub http_port: Option<u16>,
+    pub https_port: Option<u16>,
+    /// CIDRs of load balancers that send the PROXY protocol.
+    pub proxy_protocol_from: Vec<String>,
+}
+
+/// Changed objects. An empty update only requests a [`Status`].
+#[derive(Clone, PartialEq, prost::Message)]
+#[prost(skip_debug)]
+pub struct Update {
+    #[prost(message, repeated, tag = "1")]
+    pub objects: Vec<Object>,
+    /// Objects that are not listed are gone.
+    #[prost(bool, tag = "2")]
+    pub is_snapshot: bool,
+}
+
+/// The response to an [`Update`], sent once new requests are served by it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Status {
+    /// The [`Config`] as the process received it.
+    #[prost(string, tag = "1")]
+    pub config: String,
+    #[prost(string, repeated, tag = "2")]
+    pub dns_problems: Vec<String>,
+    /// Whether all ports for Ingresses are open.
+    #[prost(bool, tag = "3")]
+    pub is_ingress_ready: bool,
+    /// The message of the Node's `IngressReady` condition; empty while there is nothing to serve.
+    #[prost(string, tag = "4")]
+    pub ingress_message: String,
+    /// HTTP responses so far, by the first digit of their status code.
+    #[prost(uint64, repeated, tag = "5")]
+    pub responses: Vec<u64>,
+}
+
+impl Update {
+    /// The changes from `before` to `now` that concern DNS and Ingress on `node`; a snapshot without `before`.
+    pub fn between(before: Option<&Tables>, now: &Tables, node: &str) -> Update {
+        let (mut update, empty) = (Update { objects: Vec::new(), is_snapshot: before.is_none() }, Tables::default());
+        let before = before.unwrap_or(&empty);
+        update.add("services", (&before.desired.services, &now.desired.services), |_, _| true);
+        update.add("endpointslices", (&before.slices, &now.slices), |_, _| true);
+        update.add("ingresses", (&before.ingresses, &now.ingresses), |_, _| true);
+        update.add(skiff_routing::RESOURCE, (&before.routing, &now.routing), |_, _| true);
+        update.add("nodes", (&before.nodes, &now.nodes), |(_, name), _| name == node);
+        update.add("secrets", (&before.desired.secrets, &now.desired.secrets), |_, one| ingress::pair(one).is_some());
+        update
+    }
+
+    fn add<T: Serialize>(
+        &mut self,
+        resource: &str,
+        (before, now): (&Objects<T>, &Objects<T>),
+        is_needed: impl Fn(&Key, &T) -> bool,
+    ) {
+        for (key, was, is) in before.differences(now) {
+            let [was, is] = [was, is].map(|object| object.filter(|object| is_needed(key, object)));
+            if was.is_some() || is.is_some() {
+                let json = is.and_then(|object| serde_json::to_vec(&**object).ok()).unwrap_or_default().into();
+                let (namespace, name) = key.clone();
+                self.objects.push(Object { resource: resource.into(), namespace, name, json, ..Object::default() });
+            }
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.objects.is_empty() && !self.is_snapshot
+    }
+}
+
+/// Through a descriptor, because the directory's path may be longer than a socket address.
+fn address(dir: &File) -> String {
+    format!("/proc/self/fd/{}/dataplane.sock", dir.as_raw_fd())
+}
+
+/// Connects to the process that serves the agent directory `dir`, which only root can enter.
+pub async fn connect(dir: &Path) -> io::Result<UnixStream> {
+    let dir = File::open(dir)?;
+    UnixStream::connect(address(&dir)).await
+}
+
+/// Becomes the process that serves `dir`.
+pub fn listen(dir: &Path) -> io::Result<UnixListener> {
+    let dir = File::open(dir)?;
+    let _ = std::fs::remove_file(address(&dir));
+    UnixListener::bind(address(&dir))
+}
+
+pub async fn write(stream: &mut UnixStream, message: &impl prost::Message) -> io::Result<()> {
+    let mut frame = u32::try_from(message.encoded_len()).map_err(io::Error::other)?.to_be_bytes().to_vec();
+    message.encode(&mut frame).map_err(io::Error::other)?;
+    stream.write_all(&frame).await
+}
+
+pub async fn read<T: prost::Message + Default>(stream: &mut UnixStream) -> io::Result<T> {
+    let mut frame = vec![0; stream.read_u32().await? as usize];
+    stream.read_exact(&mut frame).await?;
+    T::decode(bytes::Bytes::from(frame)).map_err(io::Error::other)
+}
+
+/// Sends one byte with a descriptor attached.
+pub async fn write_tag_with(stream: &UnixStream, tag: u8, descriptor: BorrowedFd<'_>) -> io::Result<()> {
+    let send = || {
+        let (bytes, descriptors) = ([tag], [descriptor.as_raw_fd()]);
+        let rights = [ControlMessage::ScmRights(&descriptors)];
+        Ok(sendmsg::<()>(stream.as_raw_fd(), &[IoSlice::new(&bytes)], &rights, MsgFlags::MSG_NOSIGNAL, None)?)
+    };
+    stream.async_io(Interest::WRITABLE, send).await.map(drop)
+}
+
+/// Receives one byte, and the descriptor that is attached to it.
+pub async fn read_tag(stream: &UnixStream) -> io::Result<(u8, Option<OwnedFd>)> {
+    let receive = || {
+        let (mut tag, mut control) = ([0], nix::cmsg_space!(RawFd));
+        let mut buffers = [IoSliceMut::new(&mut tag)];
+        let message = recvmsg::<()>(stream.as_raw_fd(), &mut buffers, Some(&mut control), MsgFlags::MSG_CMSG_CLOEXEC)?;
+        if message.bytes == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let descriptor = message.cmsgs()?.find_map(|control| match control {
+            ControlMessageOwned::ScmRights(descriptors) => descriptors.first().copied(),
+            _ => None,
+        });
+        // SAFETY: the kernel has just installed the descriptor in this process, so nothing else owns it.
+        Ok((tag[0], descriptor.map(|descriptor| unsafe { OwnedFd::from_raw_fd(descriptor) })))
+    };
+    stream.async_io(Interest::READABLE, receive).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    #[test]
+    fn only_secrets_with_a_certificate_leave_the_agent() {
+        let with = |data: Value| {
+            let (mut tables, json) = (Tables::default(), json!({"metadata": {}, "data": data}).to_string().into());
+            tables.apply(
+                &[Object { resource: "secrets".into(), name: "s".into(), json, ..Object::default() }],
+                1,
+                true,
+            );
+            tables
+        };
+        let (password, tls) = (with(json!({"password": "eA=="})), with(json!({"tls.crt": "eA==", "tls.key": "eA=="})));
+        let sent = |before: Option<&Tables>, now: &Tables| -> Vec<bool> {
+            Update::between(before, now, "n").objects.iter().map(|object| !object.json.is_empty()).collect()
+        };
+        assert!(sent(None, &password).is_empty());
+        assert_eq!(sent(Some(&password), &tls), [true]);
+        assert_eq!(sent(Some(&tls), &password), [false], "the key is withdrawn");
+    }
+}

@@ -1,0 +1,83 @@
+//! `/metrics/cadvisor`: what dashboards and alerts for Kubernetes read of containers, under cAdvisor's names and labels.
+
+use super::prometheus::seconds;
+use skiff_daemon::metrics::{family, labels, single};
+use skiff_pods::{Directory, Memory};
+use skiff_runtime::{Details, Stats};
+
+/// Name, help and value; a counter where the name ends in `_total`.
+type Metric = (&'static str, &'static str, fn(&Stats, &Details) -> f64);
+
+const OF_CONTAINERS: [Metric; 11] = [
+    ("container_cpu_usage_seconds_total", "CPU time used", |s, _| seconds(s.cpu_usage_us)),
+    ("container_cpu_cfs_periods_total", "Periods in which it ran", |_, d| d.periods as f64),
+    ("container_cpu_cfs_throttled_periods_total", "Periods at its limit", |_, d| d.throttled_periods as f64),
+    ("container_cpu_cfs_throttled_seconds_total", "Time waited at its limit", |_, d| seconds(d.throttled_us)),
+    ("container_memory_usage_bytes", "Memory with the page cache", |s, _| s.memory_bytes as f64),
+    ("container_memory_working_set_bytes", "Memory that it needs now", |s, _| s.working_set_bytes as f64),
+    ("container_memory_rss", "Bytes that no file is behind", |_, d| d.rss_bytes as f64),
+    ("container_memory_cache", "Bytes of page cache", |_, d| d.cache_bytes as f64),
+    ("container_spec_memory_limit_bytes", "Its limit; 0 for none", |_, d| d.memory_limit_bytes as f64),
+    ("container_oom_events_total", "Processes killed for want of memory", |_, d| d.oom_kills as f64),
+    ("container_threads", "Processes and threads", |s, _| s.pids as f64),
+];
+
+/// With their columns in `/proc/PID/net/dev` (proc_net(5)).
+const OF_LINKS: [(&str, usize); 8] = [
+    ("container_network_receive_bytes_total", 0),
+    ("container_network_receive_packets_total", 1),
+    ("container_network_receive_errors_total", 2),
+    ("container_network_receive_packets_dropped_total", 3),
+    ("container_network_transmit_bytes_total", 8),
+    ("container_network_transmit_packets_total", 9),
+    ("container_network_transmit_errors_total", 10),
+    ("container_network_transmit_packets_dropped_total", 11),
+];
+
+/// Reads files, some for each container.
+pub fn gather(pods: &Directory) -> String {
+    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let (pods, mut containers, mut links) = (pods.all(), Vec::new(), Vec::new());
+    for ((namespace, name), pod) in &pods {
+        let (Some(made), Some(spec)) = (&pod.made, &pod.object.spec) else { continue };
+        for (container, seen) in &pod.containers {
+            let Some(id) = &seen.running else { continue };
+            let own =
+                spec.containers.iter().chain(spec.init_containers.iter().flatten()).find(|one| one.name == *container);
+            let image = own.and_then(|own| own.image.as_deref()).unwrap_or_default();
+            let labels = [
+                ("container", container.as_str()),
+                ("image", image),
+                ("name", id),
+                ("namespace", namespace),
+                ("pod", name),
+            ];
+            containers.push((self::labels(&labels), made.container_stats(id), made.container_details(id)));
+        }
+        let helper = made.helper_pid().ok().filter(|_| pod.own_network);
+        links.extend(helper.map(|pid| (namespace, name, read(&format!("/proc/{pid}/net/dev")))));
+    }
+    let mut out = String::new();
+    for (name, help, value) in OF_CONTAINERS {
+        out += &family(
+            name,
+            help,
+            containers.iter().map(|(labels, stats, details)| (labels.clone(), value(stats, details))),
+        );
+    }
+    for (name, column) in OF_LINKS {
+        let series = links.iter().flat_map(|(namespace, pod, table)| {
+            let rows = table.lines().filter_map(|line| line.trim().split_once(':')).filter(|(link, _)| *link != "lo");
+            rows.map(move |(link, counts)| {
+                let count = counts.split_whitespace().nth(column).and_then(|count| count.parse().ok());
+                (labels(&[("interface", link), ("namespace", namespace), ("pod", pod)]), count.unwrap_or_default())
+            })
+        });
+        out += &family(name, "Traffic on a network interface of the pod", series);
+    }
+    let (cores, memory) =
+        (std::thread::available_parallelism().map_or(1, usize::from), Memory::read(&read("/proc/meminfo")));
+    out += &single("machine_cpu_cores", "Processors", cores as f64);
+    out += &single("machine_memory_bytes", "Memory", memory.capacity_bytes as f64);
+    out
+}

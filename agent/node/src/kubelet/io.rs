@@ -1,0 +1,88 @@
+//! What pods have of the network and of disks. That takes walks through their files and calls to drivers, so it is no part of the figures that go with heartbeats.
+
+use serde_json::{Value, json};
+use skiff_daemon::metrics::{family, labels};
+use skiff_pods::{Directory, DiskUsage, VisiblePod, claim_of};
+use skiff_volumes::VolumeStats;
+
+/// A volume's field in the summary, its metric, and its value.
+type Figure = (&'static str, &'static str, fn(&VolumeStats) -> Option<i64>);
+
+const OF_VOLUMES: [Figure; 6] = [
+    ("availableBytes", "kubelet_volume_stats_available_bytes", |it| Some(it.bytes?.available)),
+    ("capacityBytes", "kubelet_volume_stats_capacity_bytes", |it| Some(it.bytes?.total)),
+    ("usedBytes", "kubelet_volume_stats_used_bytes", |it| Some(it.bytes?.used)),
+    ("inodesFree", "kubelet_volume_stats_inodes_free", |it| Some(it.inodes?.available)),
+    ("inodes", "kubelet_volume_stats_inodes", |it| Some(it.inodes?.total)),
+    ("inodesUsed", "kubelet_volume_stats_inodes_used", |it| Some(it.inodes?.used)),
+];
+
+/// For `/metrics`.
+pub fn metrics(volumes: &[VolumeStats]) -> String {
+    let of_claim = |one: &VolumeStats| labels(&[("namespace", &one.namespace), ("persistentvolumeclaim", &one.claim)]);
+    let families = OF_VOLUMES.map(|(_, name, of)| {
+        let series = volumes.iter().filter_map(|one| Some((of_claim(one), of(one)? as f64)));
+        family(name, "Volume usage of a PVC, as its CSI driver reports it", series)
+    });
+    families.concat()
+}
+
+/// Adds them to each pod of a summary.
+pub fn complete(mut summary: Value, pods: &Directory, volumes: &[VolumeStats]) -> Value {
+    let node = summary["node"]["fs"].clone();
+    for entry in summary["pods"].as_array_mut().into_iter().flatten() {
+        let [namespace, name, uid] =
+            ["namespace", "name", "uid"].map(|field| entry["podRef"][field].as_str().unwrap_or_default());
+        let Some(pod) = pods.get(namespace, name).filter(|pod| pod.uid == uid) else { continue };
+        let helper = pod.made.as_ref().filter(|_| pod.own_network).and_then(|made| made.helper_pid().ok());
+        if let Some(table) = helper.and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()) {
+            entry["network"] = network(&table);
+            entry["network"]["time"] = node["time"].clone();
+        }
+        disks(entry, &pod, &node, volumes);
+    }
+    summary
+}
+
+/// From `/proc/PID/net/dev` (proc_net(5)): the pod's own link, and all but the loopback in a list.
+fn network(table: &str) -> Value {
+    let links = table.lines().filter_map(|line| line.trim().split_once(':')).filter(|(name, _)| *name != "lo");
+    let link = |(name, counts): (&str, &str)| {
+        let column = |at| counts.split_whitespace().nth(at)?.parse::<u64>().ok();
+        json!({"name": name, "rxBytes": column(0), "rxErrors": column(2), "txBytes": column(8), "txErrors": column(10)})
+    };
+    let all: Vec<_> = links.map(link).collect();
+    let mut own = all.iter().find(|link| link["name"] == "eth0").cloned().unwrap_or_default();
+    own["interfaces"] = all.into();
+    own
+}
+
+/// `node`: the file system on which its own files lie.
+fn disks(entry: &mut Value, pod: &VisiblePod, node: &Value, volumes: &[VolumeStats]) {
+    let Some(usage) = pod.disk_usage() else { return };
+    let share = |used: DiskUsage| {
+        let mut share = node.clone();
+        (share["usedBytes"], share["inodesUsed"]) = (used.bytes.into(), used.inodes.into());
+        share
+    };
+    entry["ephemeral-storage"] = share(usage.total());
+    for container in entry["containers"].as_array_mut().into_iter().flatten() {
+        let name = container["name"].as_str().unwrap_or_default();
+        let [both, logs] = [&usage.containers, &usage.logs].map(|all| all.get(name).copied().unwrap_or_default());
+        container["rootfs"] = share(DiskUsage { bytes: both.bytes - logs.bytes, inodes: both.inodes - logs.inodes });
+        container["logs"] = share(logs);
+    }
+    let claimed = |((namespace, claim), _): ((String, String), bool)| {
+        let stats = volumes.iter().find(|one| one.namespace == namespace && one.claim == claim)?;
+        let mut shown: Value = OF_VOLUMES.iter().filter_map(|(field, _, of)| Some((*field, of(stats)?))).collect();
+        (shown["time"], shown["pvcRef"]) = (node["time"].clone(), json!({"name": claim, "namespace": namespace}));
+        Some(shown)
+    };
+    let shown = pod.object.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(|volume| {
+        let mut shown =
+            usage.volumes.get(&volume.name).copied().map(share).or_else(|| claimed(claim_of(&pod.object, volume)?))?;
+        shown["name"] = volume.name.as_str().into();
+        Some(shown)
+    });
+    entry["volume"] = shown.collect();
+}

@@ -1,0 +1,90 @@
+//! `/metrics/resource` and `/metrics`: figures in the Prometheus text format, under the names by which they are collected from kubelets everywhere.
+
+use super::figures::Figures;
+use skiff_daemon::metrics::{family, labels, single};
+use skiff_pods::VisiblePod;
+
+pub fn seconds(us: u64) -> f64 {
+    us as f64 / 1e6
+}
+
+/// Appends the time of measurement to every sample. metrics-server requires it, and `prometheus-client` cannot write it.
+fn timestamped(text: &str, at_ms: u64) -> String {
+    let stamp = |line: &str| if line.starts_with('#') { format!("{line}\n") } else { format!("{line} {at_ms}\n") };
+    text.lines().map(stamp).collect()
+}
+
+/// CPU and memory of the node, its pods and their containers.
+pub fn resources(figures: &Figures) -> String {
+    let pods = figures.pods.iter().map(|pod| (labels(&[("namespace", &pod.namespace), ("pod", &pod.name)]), pod));
+    let containers = pods.clone().flat_map(|(of_pod, pod)| {
+        pod.containers.iter().map(move |one| ([labels(&[("container", &one.name)]), of_pod.clone()].concat(), one))
+    });
+    let (cpu, memory) = ("Cumulative CPU time, in core-seconds", "Working set, in bytes");
+    let measured = [
+        family(
+            "container_cpu_usage_seconds_total",
+            cpu,
+            containers.clone().map(|(l, c)| (l, seconds(c.stats.cpu_usage_us))),
+        ),
+        family(
+            "container_memory_working_set_bytes",
+            memory,
+            containers.clone().map(|(l, c)| (l, c.stats.working_set_bytes as f64)),
+        ),
+        single("node_cpu_usage_seconds_total", cpu, seconds(figures.node.cpu_usage_us)),
+        single("node_memory_working_set_bytes", memory, figures.node.working_set_bytes as f64),
+        family("pod_cpu_usage_seconds_total", cpu, pods.clone().map(|(l, pod)| (l, seconds(pod.stats.cpu_usage_us)))),
+        family("pod_memory_working_set_bytes", memory, pods.map(|(l, pod)| (l, pod.stats.working_set_bytes as f64))),
+    ];
+    let started = containers.map(|(labels, container)| (labels, container.started_ms as f64 / 1e3));
+    timestamped(&measured.concat(), figures.at_ms)
+        + &family("container_start_time_seconds", "Start time, in seconds since the epoch", started)
+        + &single("resource_scrape_error", "1 if a measurement failed", 0.0)
+}
+
+/// The agent's own metrics.
+pub fn own(node: &str, pods: &[((String, String), VisiblePod)], answered: [u64; 6]) -> String {
+    let sandboxes = pods.iter().filter(|(_, pod)| pod.made.is_some()).count() as f64;
+    let containers = pods.iter().flat_map(|(_, pod)| &pod.containers);
+    let running = containers.filter(|(_, container)| container.running.is_some()).count() as f64;
+    let responses = (1..6).map(|class| (labels(&[("status", &format!("{class}xx"))]), answered[class] as f64));
+    [
+        family("kubelet_node_name", "The node's name, always 1", [(labels(&[("node", node)]), 1.0)]),
+        single("kubelet_running_pods", "Pods that have a sandbox", sandboxes),
+        family(
+            "kubelet_running_containers",
+            "Containers by state",
+            [(labels(&[("container_state", "running")]), running)],
+        ),
+        family("skiff_ingress_answers_total", "Ingress and Gateway responses, by status class", responses),
+    ]
+    .concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::figures::{Container, Node, Pod};
+    use super::*;
+    use skiff_runtime::Stats;
+
+    #[test]
+    fn the_lines_that_are_collected() {
+        let stats = Stats { cpu_usage_us: 1_500_000, memory_bytes: 20, working_set_bytes: 10, pids: 1 };
+        let containers = vec![Container { name: "main".into(), started_ms: 2500, stats }];
+        let (namespace, name, uid) = ("default".into(), "web".into(), "u".into());
+        let pods = vec![Pod { namespace, name, uid, start_ms: 0, stats, containers }];
+        let text = resources(&Figures { at_ms: 9000, node: Node::default(), pods });
+        for line in [
+            "# TYPE container_cpu_usage_seconds_total counter",
+            "container_cpu_usage_seconds_total{container=\"main\",namespace=\"default\",pod=\"web\"} 1.5 9000",
+            "container_memory_working_set_bytes{container=\"main\",namespace=\"default\",pod=\"web\"} 10 9000",
+            "container_start_time_seconds{container=\"main\",namespace=\"default\",pod=\"web\"} 2.5",
+            "pod_cpu_usage_seconds_total{namespace=\"default\",pod=\"web\"} 1.5 9000",
+            "node_cpu_usage_seconds_total 0 9000",
+            "resource_scrape_error 0",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line}\n{text}");
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! The machine under the node: its size, its address, and the Node object that says so.
+
+use super::Options;
+use anyhow::Context as _;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use skiff_api::ingress::PORTS;
+use skiff_daemon::address::address_towards;
+use skiff_pods::{NodeCapacity, Pressure};
+use skiff_types::fencing::{FENCES, LEASES};
+use skiff_types::quantity::{Format, Quantity};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::net::IpAddr;
+use std::path::Path;
+
+/// What is known of the machine.
+#[derive(Clone, Debug)]
+pub struct Machine {
+    node: String,
+    addresses: Vec<IpAddr>,
+    labels: Vec<(String, String)>,
+    /// On which Ingresses are served, with a comma between.
+    ingress_ports: String,
+    cpu_millis: i64,
+    memory_bytes: i64,
+    disk_bytes: i64,
+    /// What pods can have of it.
+    allocatable: NodeCapacity,
+    /// Bytes, by the size of their pages.
+    huge_pages: Vec<(u64, u64)>,
+    max_pods: u32,
+    kernel: String,
+    os: String,
+    boot_id: String,
+    machine_id: String,
+}
+
+/// One of `status.conditions` of the Node.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Condition {
+    pub kind: &'static str,
+    pub status: bool,
+    pub reason: &'static str,
+    pub message: String,
+}
+
+/// What changes of a node while its agent runs.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct State {
+    /// Its network is up.
+    pub is_wired: bool,
+    /// Its machine is being shut down.
+    pub goes_down: bool,
+    /// What it is short of.
+    pub pressure: Pressure,
+    /// Whether it serves Ingresses; None while there are none.
+    pub ingress: Option<Condition>,
+    /// What its probes of other nodes found.
+    pub reach: Option<Condition>,
+    /// As `status.images` of the Node; None until they were looked at.
+    pub images: Option<Value>,
+    /// By resource: how many devices plugins tell of, and how many of them are healthy.
+    pub devices: BTreeMap<String, [usize; 2]>,
+}
+
+impl State {
+    pub fn is_ready(&self) -> bool {
+        self.is_wired && !self.goes_down
+    }
+
+    fn conditions(&self) -> Vec<Condition> {
+        let pressure = self.pressure.conditions().map(|one| (one.kind, one.holds, one.reason, one.message));
+        let (reason, message) = match self {
+            State { goes_down: true, .. } => ("KubeletNotReady", "node is shutting down"),
+            State { is_wired: true, .. } => ("KubeletReady", "the agent runs and the node's network is up"),
+            _ => ("KubeletNotReady", "the agent is starting, or reaches no other node (see NetworkUnavailable)"),
+        };
+        let of_all = pressure.into_iter().chain([("Ready", self.is_ready(), reason, message)]);
+        let of_all =
+            of_all.map(|(kind, status, reason, text)| Condition { kind, status, reason, message: text.into() });
+        of_all.chain(self.ingress.clone()).chain(self.reach.clone()).collect()
+    }
+}
+
+fn read(path: &str) -> String {
+    std::fs::read_to_string(path).unwrap_or_default().trim().to_owned()
+}
+
+impl Machine {
+    /// `dir`: where the agent keeps its data; what pods write is on the same disk.
+    pub fn read(options: &Options, addresses: &[IpAddr], dir: &Path, huge_pages: &[(u64, u64)]) -> Machine {
+        let Options { node, labels, ingress, pressure, .. } = options;
+        let memory = read("/proc/meminfo");
+        let kib =
+            memory.lines().find_map(|l| l.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<i64>().ok());
+        let release = read("/etc/os-release");
+        let os = release
+            .lines()
+            .find_map(|l| l.strip_prefix("PRETTY_NAME="))
+            .unwrap_or("Linux")
+            .trim_matches('"')
+            .to_owned();
+        let disk = nix::sys::statvfs::statvfs(dir).map_or(0, |s| s.blocks() as i64 * s.fragment_size() as i64);
+        let cpu_millis = std::thread::available_parallelism().map_or(1, |n| n.get() as i64) * 1000;
+        let memory_bytes = kib.unwrap_or(0) * 1024;
+        let capacity = NodeCapacity { cpu_millis, memory_bytes, ephemeral_storage_bytes: disk };
+        let mut allocatable = pressure.allocatable(capacity);
+        // Nobody gets them as ordinary memory.
+        let set_aside: u64 = huge_pages.iter().map(|(_, bytes)| bytes).sum();
+        allocatable.memory_bytes = allocatable.memory_bytes.saturating_sub_unsigned(set_aside).max(0);
+        Machine {
+            allocatable,
+            huge_pages: huge_pages.to_vec(),
+            max_pods: options.settings.max_pods,
+            node: node.to_owned(),
+            addresses: addresses.to_vec(),
+            labels: labels.clone(),
+            ingress_ports: [ingress.http, ingress.https]
+                .iter()
+                .flatten()
+                .map(u16::to_string)
+                .collect::<Vec<_>>()
+                .join(","),
+            cpu_millis,
+            memory_bytes,
+            disk_bytes: disk,
+            kernel: read("/proc/sys/kernel/osrelease"),
+            os,
+            boot_id: read("/proc/sys/kernel/random/boot_id"),
+            machine_id: read("/etc/machine-id"),
+        }
+    }
+
+    /// What pods can have of the machine.
+    pub fn allocatable(&self) -> NodeCapacity {
+        self.allocatable
+    }
+
+    fn addresses(&self) -> Value {
+        let own = self.addresses.iter().map(|ip| json!({"type": "InternalIP", "address": ip}));
+        own.chain([json!({"type": "Hostname", "address": self.node})]).collect()
+    }
+
+    /// The node's name.
+    pub fn name(&self) -> &str {
+        &self.node
+    }
+
+    /// The Node object.
+    pub fn object(&self, state: &State) -> Value {
+        let arch = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+        let mut labels = json!({
+            "kubernetes.io/hostname": self.node, "kubernetes.io/os": "linux", "kubernetes.io/arch": arch,
+            "beta.kubernetes.io/os": "linux", "beta.kubernetes.io/arch": arch,
+        });
+        for (key, value) in &self.labels {
+            labels[key] = json!(value);
+        }
+        // Null removes what an older agent set: an older server would move StatefulSet pods that have no lease.
+        let annotations = json!({FENCES: null, LEASES: "true", PORTS: self.ingress_ports});
+        json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": self.node, "labels": labels, "annotations": annotations}, "spec": {}, "status": self.status(state)})
+    }
+
+    /// The status that the agent vouches for.
+    pub fn status(&self, state: &State) -> Value {
+        let arch = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+        let now = skiff_types::meta::format_time(Timestamp::now());
+        let condition = |Condition { kind, status, reason, message }| {
+            json!({"type": kind, "status": if status { "True" } else { "False" }, "reason": reason, "message": message,
+                "lastHeartbeatTime": now, "lastTransitionTime": now})
+        };
+        let conditions: Vec<_> = state.conditions().into_iter().map(condition).collect();
+        let amounts = |cpu_millis: i64, memory_bytes: i64, disk_bytes: i64| {
+            let cpu = if cpu_millis % 1000 == 0 { (cpu_millis / 1000).to_string() } else { format!("{cpu_millis}m") };
+            let mut all = json!({
+                "cpu": cpu, "memory": format!("{}Ki", memory_bytes / 1024),
+                "ephemeral-storage": format!("{}Ki", disk_bytes / 1024), "pods": self.max_pods.to_string(),
+                "hugepages-1Gi": "0", "hugepages-2Mi": "0",
+            });
+            let text = |bytes: u64| Quantity::from_units(bytes as i64, Format::Binary).to_string();
+            for (size, bytes) in &self.huge_pages {
+                all[format!("hugepages-{}", text(*size))] = text(*bytes).into();
+            }
+            all
+        };
+        let NodeCapacity { cpu_millis, memory_bytes, ephemeral_storage_bytes } = self.allocatable;
+        let mut status = json!({
+            "capacity": amounts(self.cpu_millis, self.memory_bytes, self.disk_bytes),
+            "allocatable": amounts(cpu_millis, memory_bytes, ephemeral_storage_bytes),
+            "addresses": self.addresses(),
+            "conditions": conditions,
+            "nodeInfo": {
+                "architecture": arch, "operatingSystem": "linux", "osImage": self.os, "kernelVersion": self.kernel,
+                "bootID": self.boot_id, "machineID": self.machine_id, "systemUUID": self.machine_id,
+                "containerRuntimeVersion": format!("skiff://{}", skiff_daemon::process::version()),
+                "kubeletVersion": format!("v1.36.0+skiff-{}", env!("CARGO_PKG_VERSION")), "kubeProxyVersion": "",
+            },
+            "daemonEndpoints": {"kubeletEndpoint": {"Port": 0}},
+        });
+        for (resource, [all, healthy]) in &state.devices {
+            status["capacity"][resource] = all.to_string().into();
+            status["allocatable"][resource] = healthy.to_string().into();
+        }
+        if let Some(images) = &state.images {
+            status["images"] = images.clone();
+        }
+        status
+    }
+}
+
+/// The node's addresses: those that were `given`, or the one towards the first of `servers` that has a route.
+pub fn addresses(given: &[IpAddr], servers: &[String]) -> anyhow::Result<Vec<IpAddr>> {
+    match given {
+        [] => {
+            let mut found = servers.iter().map(|server| address_towards(server));
+            let first = found.next().context("no server is known")?;
+            Ok(vec![first.or_else(|error| found.find_map(Result::ok).ok_or(error))?])
+        }
+        [_] | [IpAddr::V4(_), IpAddr::V6(_)] | [IpAddr::V6(_), IpAddr::V4(_)] => Ok(given.to_vec()),
+        _ => anyhow::bail!("--node-ip takes at most one IPv4 and one IPv6 address"),
+    }
+}
+
+/// One agent a directory: a second one would fight over the pods.
+pub fn lock(dir: &Path) -> anyhow::Result<nix::fcntl::Flock<File>> {
+    let path = dir.join("lock");
+    // Not truncated: the data plane process takes a truncation for the start of an agent of version 0.1.
+    let file = File::options().create(true).append(true).open(&path);
+    let mut file = file.with_context(|| format!("opening {}", path.display()))?;
+    // An agent that was just killed holds the lock until the kernel has freed its memory.
+    for _ in 0..100 {
+        match nix::fcntl::Flock::lock(file, nix::fcntl::FlockArg::LockExclusiveNonblock) {
+            Ok(lock) => return Ok(lock),
+            Err((unlocked, _)) => file = unlocked,
+        }
+        std::thread::sleep(std::time::Duration::from_millis(30));
+    }
+    anyhow::bail!("another agent runs with the data directory {}", dir.display())
+}
+
+pub async fn wait_for_signal() {
+    use tokio::signal::unix::{SignalKind, signal};
+    let (Ok(mut term), Ok(mut int)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt())) else {
+        return;
+    };
+    tokio::select! {
+        _ = term.recv() => {}
+        _ = int.recv() => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_ready_from_its_wiring_until_it_goes_down() {
+        let check = |is_wired: bool, goes_down: bool, expect: (bool, &str)| {
+            let conditions = State { is_wired, goes_down, ..State::default() }.conditions();
+            let ready = conditions.iter().find(|one| one.kind == "Ready").unwrap();
+            assert!(ready.status == expect.0 && ready.message.contains(expect.1), "{ready:?}");
+        };
+        check(false, false, (false, "starting"));
+        check(true, false, (true, "is up"));
+        check(true, true, (false, "shutting down"));
+        check(false, true, (false, "shutting down"));
+    }
+}

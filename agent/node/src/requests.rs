@@ -1,0 +1,78 @@
+//! The few things that a node asks of the API itself, as its own user: too rare to be worth a place in the state stream.
+
+use super::link::Link;
+use anyhow::Context as _;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http_body_util::{BodyExt as _, Full};
+use k8s_openapi::api::core::v1::Node;
+use serde_json::Value;
+use skiff_pods::{NodeSource, RuntimeClasses};
+use skiff_types::read::Decode as _;
+use std::time::Duration;
+use tower::ServiceExt as _;
+
+/// For one server.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The answer of the first server that can give one; `body` is null for none.
+pub async fn request(link: &Link, method: &str, path: &str, body: &Value) -> Result<Value, String> {
+    let mut why = String::new();
+    for server in link.servers() {
+        let answer = tokio::time::timeout(PATIENCE, send(link, &server, method, path, body)).await;
+        match answer.context("no answer in time").flatten() {
+            Ok((code, answer)) if code.is_success() => return Ok(answer),
+            Ok((code, answer)) => {
+                why = answer["message"].as_str().unwrap_or(code.as_str()).to_owned();
+                if code.is_client_error() {
+                    break;
+                }
+            }
+            Err(error) => why = format!("calling the server at {server}: {error:#}"),
+        }
+    }
+    Err(why)
+}
+
+async fn send(
+    link: &Link,
+    server: &str,
+    method: &str,
+    path: &str,
+    body: &Value,
+) -> anyhow::Result<(http::StatusCode, Value)> {
+    let bytes = if body.is_null() { Bytes::new() } else { body.to_string().into() };
+    let format = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+    let request = http::Request::builder().method(method).uri(path).header("content-type", format);
+    let request = request.body(tonic::body::Body::new(Full::new(bytes)))?;
+    let channel = link.channel(server)?;
+    let (head, body) = channel.clone().oneshot(request).await?.into_parts();
+    Ok((head.status, serde_json::from_slice(&body.collect().await?.to_bytes())?))
+}
+
+pub struct Classes(pub Link);
+
+impl RuntimeClasses for Classes {
+    fn handler(&self, class: String) -> BoxFuture<'static, Result<String, skiff_pods::NodeError>> {
+        let link = self.0.clone();
+        Box::pin(async move {
+            let found =
+                request(&link, "GET", &format!("/apis/node.k8s.io/v1/runtimeclasses/{class}"), &Value::Null).await;
+            let found = found.map_err(|why| format!("read the RuntimeClass {class:?}: {why}"))?;
+            Ok(found["handler"].as_str().unwrap_or_default().to_owned())
+        })
+    }
+}
+
+/// Reads the Node of this name.
+pub struct OwnNode(pub Link, pub String);
+
+impl NodeSource for OwnNode {
+    fn node(&self) -> BoxFuture<'static, Result<Node, skiff_pods::NodeError>> {
+        let (link, path) = (self.0.clone(), format!("/api/v1/nodes/{}", self.1));
+        Box::pin(async move {
+            let node = request(&link, "GET", &path, &Value::Null).await?;
+            Node::decode_exact(node.to_string().as_bytes()).map_err(|error| error.to_string().into())
+        })
+    }
+}

@@ -1,0 +1,137 @@
+//! `skiff doctor`: tests a cluster from its nodes and from inside pods, or this host before Skiff runs on it. Each fault comes with a likely cause and a
+//! next step. A check that could not run is reported as not tested.
+
+mod from_pods;
+mod preflight;
+mod report;
+
+use super::output::say;
+use super::target::Cluster;
+use futures_util::StreamExt as _;
+use report::{AT_ONCE, Report, call_node};
+use serde_json::Value;
+use skiff_api::meta;
+use skiff_client::{Api, ApiError};
+use skiff_node::checkup::Checkup;
+use std::process::ExitCode;
+use std::time::Duration;
+
+const API_TIMEOUT: Duration = Duration::from_secs(20);
+/// More than a response takes on its way, and less than tokens and certificates tolerate.
+const CLOCKS_APART_MAX_MS: i64 = 5000;
+
+/// Test the cluster's network, DNS, clocks, cgroups and disks, or without a cluster this host; the exit code is 1 if there is a fault
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    #[command(flatten)]
+    cluster: Cluster,
+    /// Check only whether this host can run Skiff [default: if there is no kubeconfig]
+    #[arg(long)]
+    preflight: bool,
+    #[command(flatten)]
+    host: preflight::Options,
+}
+
+pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
+    let mut report = Report::default();
+    let summary = match connect(&options, &mut report).await? {
+        Some((api, nodes)) => cluster(&api, &nodes, &mut report).await,
+        None => preflight::run(&options.host, &mut report),
+    };
+    say(&report.text(&summary))?;
+    Ok(if report.faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// The API and the names of the nodes; None if there is no cluster to test.
+async fn connect(options: &Options, report: &mut Report) -> anyhow::Result<Option<(Api, Vec<String>)>> {
+    if options.preflight {
+        return Ok(None);
+    }
+    let api = match options.cluster.api() {
+        Ok(api) => api,
+        Err(error) if options.cluster.is_named() => return Err(error),
+        Err(error) => {
+            report.untested.push(format!("the cluster: no usable kubeconfig ({error:#})"));
+            return Ok(None);
+        }
+    };
+    match tokio::time::timeout(API_TIMEOUT, api.get("/api/v1/nodes")).await.unwrap_or_else(|late| Err(late.into())) {
+        Ok(nodes) => {
+            let names = meta::list_at(&nodes, &["items"]).iter().map(|node| meta::name(node).to_owned()).collect();
+            Ok(Some((api, names)))
+        }
+        Err(error) if error.downcast_ref::<ApiError>().is_some_and(|error| error.code < 500) => Err(error),
+        Err(error) => {
+            let host = api.host();
+            report
+                .faults
+                .push(format!("cannot list the nodes at {host} ({error:#}): check that a majority of servers run"));
+            report.untested.push("the cluster's nodes and network".into());
+            Ok(None)
+        }
+    }
+}
+
+/// Returns a summary of what was tested.
+async fn cluster(api: &Api, nodes: &[String], report: &mut Report) -> String {
+    let checkups: Vec<_> = nodes.iter().map(|node| checkup(api, node)).collect();
+    let checkups: Vec<_> = futures_util::stream::iter(checkups).buffered(AT_ONCE).collect().await;
+    let (mut ways, mut reachable) = (0, Vec::new());
+    for (node, checkup) in nodes.iter().zip(checkups) {
+        match checkup {
+            Ok((tried, faults)) => {
+                ways += tried;
+                report.faults.extend(faults);
+                reachable.push(node.as_str());
+            }
+            Err(error) => report.faults.push(format!(
+                "{node}: it could not be asked ({error:#}): see whether its agent runs and reaches a server"
+            )),
+        }
+    }
+    if nodes.is_empty() {
+        report.untested.push("the network: the cluster has no nodes".into());
+    }
+    if let Some(summary) = from_pods::run(api, &reachable, report).await {
+        report.passed.push(summary);
+    }
+    format!("{} nodes, {ways} ways between them tried with ICMP, TCP, UDP and large packets", nodes.len())
+}
+
+/// The number of paths that a node tried, and its faults.
+async fn checkup(api: &Api, node: &str) -> anyhow::Result<(usize, Vec<String>)> {
+    let checkup: Checkup = call_node(api, "GET", node, "checkup", &Value::Null).await?;
+    Ok((checkup.passages.len(), lines(node, &checkup, jiff::Timestamp::now().as_millisecond())))
+}
+
+fn lines(node: &str, checkup: &Checkup, now_ms: i64) -> Vec<String> {
+    let apart_ms = checkup.now_ms.saturating_sub(now_ms).saturating_abs();
+    let clock = format!(
+        "its clock and this machine's are {} s apart, so that tokens and certificates may be refused: run NTP on both",
+        apart_ms / 1000
+    );
+    let own = checkup
+        .faults
+        .iter()
+        .chain((apart_ms > CLOCKS_APART_MAX_MS).then_some(&clock))
+        .map(|fault| format!("{node}: {fault}"));
+    let ways = checkup
+        .passages
+        .iter()
+        .filter_map(|way| Some(format!("{node} -> {} ({}): {}", way.node, way.pods, way.fault.as_ref()?)));
+    own.chain(ways).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clocks_are_compared() {
+        let said = |now_ms| lines("n", &Checkup { now_ms, ..Checkup::default() }, 100_000).concat();
+        assert_eq!(said(98_000), "");
+        assert!(
+            said(10_000).contains("90 s apart") && said(107_000).contains("7 s apart") && !said(i64::MIN).is_empty()
+        );
+    }
+}

@@ -1,0 +1,110 @@
+//! Tests cluster DNS, the `kubernetes` Service and pod-to-pod traffic from a temporary pod on every node.
+
+use super::report::{AT_ONCE, Report, call_node};
+use anyhow::Context as _;
+use futures_util::StreamExt as _;
+use serde_json::Value;
+use skiff_client::{Api, ApiError};
+use skiff_node::checkup::probe_pods::{Created, Outcomes, Plan, TARGETS_MAX};
+use std::hash::{BuildHasher as _, RandomState};
+use std::net::{IpAddr, SocketAddr};
+
+const DNS_ADVICE: &str = "check the agent's log, and that the host's firewall accepts input from pods";
+const SERVICE_ADVICE: &str =
+    "check that the host's firewall forwards pod traffic, and that the servers' API port is open to this node";
+const POD_ADVICE: &str = "check the forward chains of both hosts (nft list ruleset, iptables-legacy -S FORWARD)";
+
+/// A node and the addresses of its probe pod.
+type Pod<'a> = (&'a str, Vec<IpAddr>);
+
+/// Returns a summary if every check that ran has passed.
+pub async fn run(api: &Api, nodes: &[&str], report: &mut Report) -> Option<String> {
+    let (name, service) = match targets(api, nodes.first()?).await {
+        Ok(targets) => targets,
+        Err(error) => {
+            report.untested.push(format!("traffic from pods: {error:#}"));
+            return None;
+        }
+    };
+    let route = format!("checkup/pods/{}", RandomState::new().hash_one(0) as u32);
+    let created = each(nodes.iter().map(|node| call_node::<Created>(api, "PUT", node, &route, &Value::Null))).await;
+    let mut pods: Vec<Pod<'_>> = Vec::new();
+    for (node, created) in nodes.iter().zip(created) {
+        match flatten(created) {
+            Ok(ips) => pods.push((node, ips)),
+            Err(why) => report.untested.push(format!("traffic from and to pods on {node}: {why}")),
+        }
+    }
+    let others: Vec<_> = (0..pods.len()).map(|index| others(&pods, index)).collect();
+    let plan = |others: &Vec<(&str, IpAddr)>| {
+        serde_json::json!(Plan { name: name.clone(), service, pods: others.iter().map(|(_, ip)| *ip).collect() })
+    };
+    let plans: Vec<_> = others.iter().map(plan).collect();
+    let runs = pods.iter().zip(&plans).map(|((node, _), plan)| call_node::<Outcomes>(api, "POST", node, &route, plan));
+    let outcomes = each(runs).await;
+    // One that is not deleted expires.
+    each(pods.iter().map(|(node, _)| call_node::<Value>(api, "DELETE", node, &route, &Value::Null))).await;
+    let (faults, mut tested, mut paths) = (report.faults.len(), 0, 0);
+    for (((node, _), others), outcomes) in pods.iter().zip(&others).zip(outcomes) {
+        match flatten(outcomes) {
+            Ok(outcomes) => {
+                (tested, paths) = (tested + 1, paths + others.len());
+                report.faults.extend(describe(node, others, outcomes));
+            }
+            Err(why) => report.untested.push(format!("traffic from pods on {node}: {why}")),
+        }
+    }
+    (tested > 0 && report.faults.len() == faults).then(|| {
+        format!("from a pod on each of {tested} nodes: cluster DNS, the Service kubernetes, {paths} paths to pods on other nodes")
+    })
+}
+
+async fn each<T>(calls: impl Iterator<Item = impl Future<Output = T>>) -> Vec<T> {
+    futures_util::stream::iter(calls.collect::<Vec<_>>()).buffered(AT_ONCE).collect().await
+}
+
+fn flatten<T>(response: anyhow::Result<Result<T, String>>) -> Result<T, String> {
+    response.map_err(|error| match error.downcast_ref::<ApiError>() {
+        Some(ApiError { code: 404, .. }) => "its agent is too old for this test".into(),
+        _ => format!("{error:#}"),
+    })?
+}
+
+/// The DNS name and the address of the `kubernetes` Service.
+async fn targets(api: &Api, node: &str) -> anyhow::Result<(String, SocketAddr)> {
+    let config: Value = call_node(api, "GET", node, "configz", &Value::Null).await?;
+    let domain = config["kubeletconfig"]["clusterDomain"].as_str().context("the node reports no cluster domain")?;
+    let service = api.get("/api/v1/namespaces/default/services/kubernetes").await?;
+    let ip = service["spec"]["clusterIP"].as_str().context("the Service kubernetes has no address")?;
+    Ok((format!("kubernetes.default.svc.{domain}"), SocketAddr::new(ip.parse()?, 443)))
+}
+
+/// The targets of one pod: those that follow it in a ring, in the families that it has. In a large cluster each is thus the target of a few.
+fn others<'a>(pods: &[Pod<'a>], index: usize) -> Vec<(&'a str, IpAddr)> {
+    let ring = pods[index + 1..].iter().chain(&pods[..index]);
+    let all = ring.flat_map(|(node, ips)| ips.iter().map(|ip| (*node, *ip)));
+    all.filter(|(_, ip)| pods[index].1.iter().any(|own| own.is_ipv4() == ip.is_ipv4())).take(TARGETS_MAX).collect()
+}
+
+fn describe(node: &str, others: &[(&str, IpAddr)], outcomes: Vec<Option<String>>) -> Vec<String> {
+    let fixed = [("cluster DNS".to_owned(), DNS_ADVICE), ("the Service kubernetes".to_owned(), SERVICE_ADVICE)];
+    let checks = fixed.into_iter().chain(others.iter().map(|(other, _)| (format!("a pod on {other}"), POD_ADVICE)));
+    let line = |((target, advice), why): ((String, &str), Option<String>)| {
+        Some(format!("{node}: a pod cannot reach {target} ({}): {advice}", why?))
+    };
+    checks.zip(outcomes).filter_map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_pod_of_a_large_cluster_is_a_target() {
+        let pods: Vec<Pod<'_>> = (0..200).map(|n| ("node", vec![IpAddr::from([10, 42, n, 2])])).collect();
+        let targets = (0..pods.len()).map(|index| others(&pods, index));
+        let targets = targets.inspect(|targets| assert_eq!(targets.len(), TARGETS_MAX)).flatten();
+        assert_eq!(targets.collect::<std::collections::BTreeSet<_>>().len(), pods.len());
+        assert!(others(&pods[..1], 0).is_empty());
+    }
+}

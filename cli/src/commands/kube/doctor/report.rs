@@ -1,0 +1,66 @@
+//! The findings of `skiff doctor`, and the requests that collect them from nodes.
+
+use anyhow::Context as _;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use skiff_client::Api;
+use std::time::Duration;
+
+/// Nodes that are queried concurrently.
+pub const AT_ONCE: usize = 16;
+const NODE_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub struct Report {
+    pub passed: Vec<String>,
+    pub faults: Vec<String>,
+    /// Each with the reason.
+    pub untested: Vec<String>,
+}
+
+impl Report {
+    /// One line for each finding, then `summary` and the verdict.
+    pub fn text(&self, summary: &str) -> String {
+        let verdict = match (self.faults.len(), self.untested.len()) {
+            (0, 0) => "nothing is wrong".into(),
+            (0, untested) => format!("no faults found, not tested: {untested}"),
+            (faults, _) => format!("faults: {faults}"),
+        };
+        let lines = (self.passed.iter().map(|line| format!("ok: {line}")))
+            .chain(self.faults.iter().cloned())
+            .chain(self.untested.iter().map(|line| format!("not tested: {line}")))
+            .chain([format!("{summary}; {verdict}")]);
+        // Text from a node must not control the terminal.
+        lines.map(|line| line.replace(char::is_control, " ") + "\n").collect()
+    }
+}
+
+/// Calls a route of a node's agent. A null `body` sends none.
+pub async fn call_node<T: DeserializeOwned>(
+    api: &Api,
+    method: &str,
+    node: &str,
+    route: &str,
+    body: &Value,
+) -> anyhow::Result<T> {
+    let (media, body) = if body.is_null() { ("", String::new()) } else { ("application/json", body.to_string()) };
+    let path = format!("/api/v1/nodes/{node}/proxy/{route}");
+    let response = tokio::time::timeout(NODE_TIMEOUT, api.call(method, &path, media, body.into())).await;
+    Ok(serde_json::from_value(response.context("no response within a minute")??)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn health_is_reported_only_if_every_check_ran() {
+        let text = |faults, untested| {
+            Report { passed: vec![], faults: vec!["f\x1b".into(); faults], untested: vec!["u".into(); untested] }
+                .text("s")
+        };
+        assert_eq!(text(0, 0), "s; nothing is wrong\n");
+        assert_eq!(text(0, 1), "not tested: u\ns; no faults found, not tested: 1\n");
+        assert_eq!(text(1, 1), "f \nnot tested: u\ns; faults: 1\n");
+    }
+}

@@ -1,0 +1,238 @@
+//! `skiff drill node NAME`: what the loss of a node would cost; and, without `--dry-run`, what it does cost: the node falls silent for a while, as if it were cut off, and what follows is
+//! measured beside what was predicted. Its pods run on meanwhile, as they would.
+
+use super::output::say;
+use super::target::Cluster;
+use super::whatif::WhatIf;
+use crate::commands::cluster::{is_owned_by, is_ready, items};
+use anyhow::{Context as _, bail, ensure};
+use serde_json::Value;
+use skiff_api::fencing::{Failover, LAPSED_MS};
+use skiff_client::Api;
+use skiff_reconcile::failover::{Policy, policy};
+use skiff_scheduler::Decision;
+use skiff_view::{Key, Lease, Pod};
+use std::fmt::Write as _;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+/// A silence is noticed after so long, and spares start after the default grace.
+const REPLACED_MS: u64 = 1000 + 500;
+/// What a pod takes to start, where nothing is known of it, and at most.
+const START_S: i64 = 1;
+const START_MAX_S: i64 = 60;
+/// How long a node may take to be Ready after it.
+const BACK_MAX: Duration = Duration::from_secs(60);
+
+/// Try the loss of a node: what moves, what has no room, what is down and for how long
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// node NAME or node/NAME
+    #[arg(required = true)]
+    resource: Vec<String>,
+    /// Only say what would happen
+    #[arg(long)]
+    dry_run: bool,
+    /// How long the node is silent, seconds
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(5..=600))]
+    seconds: u64,
+    #[command(flatten)]
+    cluster: Cluster,
+}
+
+/// What becomes of a pod.
+#[derive(Debug, PartialEq)]
+enum Fate {
+    /// Another one serves on this node, about so many seconds after the loss.
+    Moves(String, i64),
+    /// It, or another, waits until the node is back.
+    Down(String),
+}
+
+#[derive(Debug, PartialEq)]
+struct Row {
+    pod: Key,
+    /// The uid of its controller.
+    owner: String,
+    fate: Fate,
+}
+
+pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
+    let api = options.cluster.api()?;
+    let words: Vec<&str> = options.resource.iter().flat_map(|word| word.split('/')).collect();
+    let [kind, node] = words[..] else { bail!("say which node: skiff drill node NAME") };
+    ensure!(["node", "nodes", "no"].contains(&kind), "a drill is for a node, not for {kind}: skiff drill node NAME");
+    let mut cluster = WhatIf::load(&api).await?;
+    let path = format!("/api/v1/nodes/{node}");
+    ensure!(cluster.view.nodes.get(&Key::new("", node)).is_some(), "there is no node {node}");
+    let rows = plan(&mut cluster, node)?;
+    if options.dry_run {
+        say(&text(node, &rows, None))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    ensure!(is_ready(&api.get(&path).await?), "node {node} is not Ready: there is nothing to try");
+    let before = serving(&api, &rows, node).await?;
+    api.post(&format!("{path}/proxy/drill?seconds={}", options.seconds), &Value::Null)
+        .await
+        .context("asking the node to fall silent")?;
+    let begun = Instant::now();
+    let silence = Duration::from_secs(options.seconds);
+    let mut measured: Vec<Option<Duration>> = vec![None; rows.len()];
+    while begun.elapsed() < silence {
+        let now = serving(&api, &rows, node).await?;
+        for (n, took) in measured.iter_mut().enumerate() {
+            // As many serve elsewhere as served in all.
+            if took.is_none() && before[n].0 + before[n].1 <= now[n].1 {
+                *took = Some(begun.elapsed());
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    while !is_ready(&api.get(&path).await?) {
+        ensure!(begun.elapsed() < silence + BACK_MAX, "node {node} is not Ready {BACK_MAX:?} after its silence");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    say(&text(node, &rows, Some(&measured)))?;
+    say(&format!("\nNode {node} was silent for {} s and is Ready again.\n", options.seconds))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// For each row, how many pods of the same owner are ready on the node, and elsewhere.
+async fn serving(api: &Api, rows: &[Row], node: &str) -> anyhow::Result<Vec<(usize, usize)>> {
+    let pods = api.get("/api/v1/pods").await?;
+    let count = |row: &Row| {
+        let ready: Vec<_> = items(&pods).filter(|pod| is_owned_by(pod, &row.owner) && is_ready(pod)).collect();
+        let here = ready.iter().filter(|pod| pod["spec"]["nodeName"] == node).count();
+        (here, ready.len() - here)
+    };
+    Ok(rows.iter().map(count).collect())
+}
+
+/// What the scheduler does with the pods when the node is gone.
+fn plan(cluster: &mut WhatIf, node: &str) -> anyhow::Result<Vec<Row>> {
+    let there = cluster.pods_on(node);
+    let mut stays: Vec<Option<String>> = there.iter().map(|(_, pod)| why_it_stays(cluster, pod)).collect();
+    cluster.lose(node)?;
+    for ((key, _), _) in there.iter().zip(&stays).filter(|(_, why)| why.is_none()) {
+        cluster.unplace(key)?;
+    }
+    let decisions = cluster.decide();
+    let mut rows = Vec::new();
+    for ((key, pod), why) in there.into_iter().zip(&mut stays) {
+        let owner = pod.identity.controller();
+        let fate = why.take().map_or_else(|| fate(&decisions, &key, &pod, pod.lease == Lease::Armed), Fate::Down);
+        rows.push(Row { owner: owner.map(|owner| owner.uid.clone()).unwrap_or_default(), pod: key, fate });
+    }
+    Ok(rows)
+}
+
+/// Why nobody makes another pod in its place; None where somebody does.
+fn why_it_stays(cluster: &WhatIf, pod: &Pod) -> Option<String> {
+    // The servers' flag and the namespace's annotation show in the lease.
+    match policy(&cluster.view, Failover::Wait, pod) {
+        _ if pod.lease == Lease::Armed => None,
+        Policy::Spare => None,
+        Policy::Fence => Some("its node has not confirmed a lease for it".into()),
+        Policy::Wait(why) => Some(why.to_string()),
+    }
+}
+
+fn fate(decisions: &[Decision], key: &Key, pod: &Pod, is_fenced: bool) -> Fate {
+    let about = |decision: &&Decision| match decision {
+        Decision::Bind { pod, .. }
+        | Decision::Preempt { pod, .. }
+        | Decision::Unschedulable { pod, .. }
+        | Decision::Failed { pod, .. } => pod == key,
+    };
+    let gone_s = if is_fenced { LAPSED_MS } else { REPLACED_MS }.div_ceil(1000) as i64;
+    match decisions.iter().find(about) {
+        Some(Decision::Bind { node, .. } | Decision::Preempt { node, .. }) => {
+            Fate::Moves(node.clone(), gone_s + start_s(pod))
+        }
+        Some(Decision::Unschedulable { message, .. } | Decision::Failed { message, .. }) => {
+            let why = message.split(" no new claims").next().unwrap_or(message);
+            Fate::Down(format!("no other node takes it: {why}"))
+        }
+        None => Fate::Down("another scheduler places it".into()),
+    }
+}
+
+/// What this one took from its making to being ready.
+fn start_s(pod: &Pod) -> i64 {
+    let ready = pod.ready.as_ref().and_then(|ready| ready.since);
+    let took = ready.zip(pod.created).map(|(ready, made)| ready.duration_since(made).as_secs());
+    took.unwrap_or(START_S).clamp(START_S, START_MAX_S)
+}
+
+fn text(node: &str, rows: &[Row], measured: Option<&[Option<Duration>]>) -> String {
+    if rows.is_empty() {
+        return format!("No pod runs on node {node}: its loss costs nothing.\n");
+    }
+    let width = rows.iter().map(|row| row.pod.to_string().len()).max().unwrap_or(0).max(3);
+    let mut text =
+        format!("{:width$}  SERVES AGAIN  {}WHERE\n", "POD", if measured.is_some() { "MEASURED  " } else { "" });
+    for (n, row) in rows.iter().enumerate() {
+        let (when, place) = match &row.fate {
+            Fate::Moves(to, seconds) => (format!("after {seconds} s"), format!("on {to}")),
+            Fate::Down(why) => (format!("with {node}"), why.clone()),
+        };
+        let took = measured.map(|all| match (&row.fate, all[n]) {
+            (Fate::Moves(..), Some(took)) => format!("{:<8}  ", format!("{:.1} s", took.as_secs_f64())),
+            (Fate::Moves(..), None) => "not yet   ".into(),
+            (Fate::Down(_), _) => "          ".into(),
+        });
+        let _ = writeln!(text, "{:width$}  {when:<12}  {}{place}", row.pod.to_string(), took.unwrap_or_default());
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use skiff_view::Resource;
+
+    #[test]
+    fn what_the_loss_of_a_node_costs() {
+        let node = |name: &str, cpu: &str| {
+            let amounts = json!({"cpu": cpu, "memory": "8Gi", "pods": "110"});
+            ("nodes", json!({"metadata": {"name": name, "uid": name}, "status": {"allocatable": amounts}}))
+        };
+        let pod = |name: &str, owner: Option<&str>, cpu: &str| {
+            let owner = owner.map(
+                |kind| json!([{"apiVersion": "apps/v1", "kind": kind, "name": "o", "uid": kind, "controller": true}]),
+            );
+            let container = json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
+            (
+                "pods",
+                json!({"metadata": {"name": name, "namespace": "d", "uid": name, "ownerReferences": owner},
+                "spec": {"nodeName": "a", "schedulerName": "default-scheduler", "containers": [container]}, "status": {"phase": "Running"}}),
+            )
+        };
+        let mut fenced = pod("db-0", Some("StatefulSet"), "1");
+        fenced.1["metadata"]["annotations"] = json!({skiff_api::fencing::LEASE: "1"});
+        fenced.1["status"]["conditions"] =
+            json!([{"type": skiff_api::fencing::LEASED, "status": "True", "message": "1"}]);
+        let objects = [
+            node("a", "8"),
+            node("b", "2"),
+            pod("alone", None, "0"),
+            fenced,
+            pod("large", Some("ReplicaSet"), "4"),
+            pod("log", Some("DaemonSet"), "0"),
+            pod("web", Some("ReplicaSet"), "1"),
+        ];
+        let objects = objects.map(|(plural, object)| (Resource::new("", "v1", plural), object)).into();
+        let rows = plan(&mut WhatIf::of(objects).unwrap(), "a").unwrap();
+        let expect = "\
+POD      SERVES AGAIN  WHERE
+d/alone  with a        it has no controller. To move it in seconds, run it in a StatefulSet with the annotation skiff.dev/failover: fence
+d/db-0   after 7 s     on b
+d/large  with a        no other node takes it: 0/1 nodes are available: 1 Insufficient cpu.
+d/log    with a        it belongs to its node
+d/web    after 3 s     on b
+";
+        assert_eq!(text("a", &rows, None), expect);
+        assert_eq!(text("a", &[], None), "No pod runs on node a: its loss costs nothing.\n");
+    }
+}

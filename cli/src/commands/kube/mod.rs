@@ -1,0 +1,99 @@
+//! Skiff's own verbs with kubectl's words and flags, for those who have no kubectl.
+//!
+//! ```text
+//!   words    -> names      which kinds and objects are meant        (discovery of the server)
+//!   files    -> documents  YAML with its file and line              (all are read before anything is sent)
+//!   objects  -> output     tables, YAML, JSON, names, JSONPath
+//! ```
+//!
+//! Each verb is a file with its `Options` and a `run`. What is wrong is said on stderr in kubectl's form; the exit code is 1.
+
+pub mod apply;
+pub mod ca;
+pub mod delete;
+pub mod describe;
+mod discovery;
+pub mod doctor;
+mod documents;
+pub mod drill;
+mod errors;
+pub mod exec;
+pub mod explain;
+pub mod gateway;
+pub mod get;
+pub mod image;
+mod locate;
+pub mod logs;
+pub mod member;
+mod names;
+mod output;
+pub mod policy;
+pub mod push;
+pub mod rebalance;
+pub mod scale;
+pub mod sealing;
+mod target;
+mod terminal;
+pub mod token;
+mod whatif;
+
+pub(crate) use output::say_bytes;
+pub(crate) use terminal::{Raw, size as window};
+
+use errors::{is_missing, words_for};
+use std::process::ExitCode;
+
+/// The verbs.
+#[derive(clap::Subcommand, Debug)]
+pub enum Verb {
+    Apply(apply::Options),
+    Get(get::Options),
+    Describe(describe::Options),
+    Delete(delete::Options),
+    Drill(drill::Options),
+    Doctor(doctor::Options),
+    Explain(explain::Options),
+    Logs(logs::Options),
+    Exec(exec::Options),
+    Rebalance(rebalance::Options),
+    Scale(scale::Options),
+    Image(image::Options),
+    Gateway(gateway::Options),
+    Member(member::Options),
+    Policy(policy::Options),
+    Token(token::Options),
+    #[command(name = "secrets-encrypt", alias = "sealing")]
+    Sealing(sealing::Options),
+    Ca(ca::Options),
+}
+
+/// Runs a verb; its failure is told here, so that scripts see kubectl's words.
+pub async fn run(verb: Verb) -> anyhow::Result<ExitCode> {
+    let result = match verb {
+        Verb::Apply(options) => apply::run(options).await,
+        Verb::Get(options) => get::run(options).await,
+        Verb::Describe(options) => describe::run(options).await,
+        Verb::Delete(options) => delete::run(options).await,
+        Verb::Doctor(options) => doctor::run(options).await,
+        Verb::Drill(options) => drill::run(options).await,
+        Verb::Explain(options) => explain::run(options).await,
+        Verb::Logs(options) => logs::run(options).await,
+        Verb::Exec(options) => exec::run(options).await,
+        Verb::Rebalance(options) => rebalance::run(options).await,
+        Verb::Scale(options) => scale::run(options).await,
+        Verb::Image(options) => image::run(options).await,
+        Verb::Gateway(options) => gateway::run(options).await,
+        Verb::Member(options) => member::run(options).await,
+        Verb::Policy(options) => policy::run(options).await,
+        Verb::Token(options) => token::run(options).await,
+        Verb::Sealing(options) => sealing::run(options).await,
+        Verb::Ca(options) => ca::run(options).await,
+    };
+    Ok(result.unwrap_or_else(|error| {
+        if output::reader_is_gone(&error) {
+            return ExitCode::SUCCESS;
+        }
+        eprintln!("{}", words_for(&error));
+        ExitCode::FAILURE
+    }))
+}

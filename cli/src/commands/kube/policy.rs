@@ -1,0 +1,159 @@
+//! `skiff policy trace`: whether one pod may connect to another, and which NetworkPolicy says so.
+
+use super::output::say;
+use super::target::Cluster;
+use anyhow::{Context as _, bail};
+use serde_json::Value;
+use skiff_api::meta;
+use skiff_api::network_policy::trace::{Direction, End, Pod, Target, Verdict, verdict};
+use skiff_api::network_policy::{Labels, NetworkPolicy};
+use skiff_client::Api;
+use std::net::IpAddr;
+use std::process::ExitCode;
+
+/// What NetworkPolicies let through
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Verb {
+    /// Say whether a connection may be made, and which rule decides; the exit code is 1 if it may not
+    Trace {
+        /// [NAMESPACE/]POD, or an address
+        from: String,
+        /// The same. For a Service it is a pod behind it
+        to: String,
+        /// The port of the pod: PORT or PORT/PROTOCOL
+        port: String,
+        #[command(flatten)]
+        cluster: Cluster,
+    },
+}
+
+/// An end with the words for it, and where it is.
+struct Place {
+    name: String,
+    end: End,
+    node: String,
+    /// In its node's own network.
+    is_host: bool,
+}
+
+pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
+    let Verb::Trace { from, to, port, cluster } = options.verb;
+    let api = cluster.api()?;
+    let target = target(&port)?;
+    let (from, to) = (place(&api, &from).await?, place(&api, &to).await?);
+    let at = format!("{}/{}", target.port, target.protocol);
+    if let Some(why) = is_always_allowed(&from, &to) {
+        say(&format!("{} may connect to {} on {at}: {why}\n", from.name, to.name))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut passes = true;
+    for (direction, own, words) in [(Direction::Egress, &from, "out of"), (Direction::Ingress, &to, "into")] {
+        let said = match &own.end.pod {
+            None => "no pod network, no policy".to_owned(),
+            Some(pod) => {
+                let policies = policies(&api, &pod.namespace).await?;
+                let named = policies.iter().map(|(name, policy)| (name.as_str(), policy));
+                let verdict = verdict(named, direction, &from.end, &to.end, &target);
+                passes &= !matches!(verdict, Verdict::Denied(_));
+                told(&verdict, direction)
+            }
+        };
+        say(&format!("{words} {}: {said}\n", own.name))?;
+    }
+    say(&format!("{} {} connect to {} on {at}\n", from.name, if passes { "may" } else { "may not" }, to.name))?;
+    Ok(if passes { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn told(verdict: &Verdict, direction: Direction) -> String {
+    let field = if direction == Direction::Ingress { "ingress" } else { "egress" };
+    match verdict {
+        Verdict::Open => format!("no policy isolates it for {field}"),
+        Verdict::Allowed(policy, rule) => format!("allowed by {policy}, spec.{field}[{rule}]"),
+        Verdict::Denied(policies) => format!("isolated by {}, and no rule allows it", policies.join(", ")),
+    }
+}
+
+/// What no policy can forbid.
+fn is_always_allowed(from: &Place, to: &Place) -> Option<&'static str> {
+    let same_node = !from.node.is_empty() && from.node == to.node;
+    match (from.is_host || to.is_host) && same_node {
+        true => Some("a node and its own pods always may"),
+        false => (from.end.ip.is_some() && from.end.ip == to.end.ip).then_some("a pod always reaches itself"),
+    }
+}
+
+fn target(text: &str) -> anyhow::Result<Target> {
+    let (port, protocol) = text.split_once('/').unwrap_or((text, "TCP"));
+    let protocol = protocol.to_uppercase();
+    match port.parse() {
+        Ok(port) if port > 0 && ["TCP", "UDP", "SCTP"].contains(&protocol.as_str()) => Ok(Target { port, protocol }),
+        _ => bail!("{text:?} is no port: write 80, 53/UDP or 132/SCTP"),
+    }
+}
+
+async fn place(api: &Api, text: &str) -> anyhow::Result<Place> {
+    if let Ok(ip) = text.parse::<IpAddr>() {
+        let end = End { ip: Some(ip), pod: None };
+        return Ok(Place { name: text.to_owned(), end, node: String::new(), is_host: false });
+    }
+    let (namespace, name) = text.split_once('/').unwrap_or((&api.namespace, text));
+    let object = api.get(&format!("/api/v1/namespaces/{namespace}/pods/{name}")).await?;
+    let is_host = meta::bool_at(&object, &["spec", "hostNetwork"]);
+    let around = api.get(&format!("/api/v1/namespaces/{namespace}")).await?;
+    let pod = Pod {
+        namespace: namespace.to_owned(),
+        namespace_labels: labels(&around),
+        labels: labels(&object),
+        ports: ports(&object),
+    };
+    let end = End { ip: meta::str_at(&object, &["status", "podIP"]).parse().ok(), pod: (!is_host).then_some(pod) };
+    let node = meta::str_at(&object, &["spec", "nodeName"]).to_owned();
+    Ok(Place { name: format!("{namespace}/{name}"), end, node, is_host })
+}
+
+fn labels(object: &Value) -> Labels {
+    let labels = meta::map_at(object, &["metadata", "labels"]).into_iter().flatten();
+    labels.map(|(key, value)| (key.clone(), value.as_str().unwrap_or_default().to_owned())).collect()
+}
+
+fn ports(pod: &Value) -> Vec<(String, String, u16)> {
+    let containers = meta::list_at(pod, &["spec", "containers"]).iter();
+    let ports = containers.flat_map(|container| meta::list_at(container, &["ports"]));
+    let named = ports.filter_map(|port| {
+        let number = meta::i64_at(port, &["containerPort"]).and_then(|number| u16::try_from(number).ok())?;
+        let text = |field: &str| port.get(field).and_then(Value::as_str).map(str::to_owned);
+        Some((text("protocol").unwrap_or_else(|| "TCP".to_owned()), text("name")?, number))
+    });
+    named.collect()
+}
+
+async fn policies(api: &Api, namespace: &str) -> anyhow::Result<Vec<(String, NetworkPolicy)>> {
+    let list = api.get(&format!("/apis/networking.k8s.io/v1/namespaces/{namespace}/networkpolicies")).await;
+    let list = list.with_context(|| format!("reading the network policies of {namespace}"))?;
+    let policies = meta::list_at(&list, &["items"]).iter();
+    Ok(policies.map(|policy| (meta::name(policy).to_owned(), NetworkPolicy::from(policy.clone()))).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_are_written_with_their_protocol_or_without() {
+        let check = |text: &str, expect: Option<(u16, &str)>| {
+            let target = target(text).ok();
+            assert_eq!(target.as_ref().map(|t| (t.port, t.protocol.as_str())), expect, "{text:?}");
+        };
+        check("80", Some((80, "TCP")));
+        check("53/udp", Some((53, "UDP")));
+        check("0", None);
+        check("http", None);
+        check("80/ICMP", None);
+    }
+}

@@ -1,0 +1,87 @@
+//! Sending an image to a registry, from this machine: for `skiff image push` and `skiff build --push=TO`.
+
+use super::target::Cluster;
+use anyhow::Context as _;
+use skiff_client::registries::RegistryArgs;
+use skiff_client::transfer;
+use skiff_proto::fleet as pb;
+use skiff_runtime::ImageStore;
+use skiff_runtime::image::{Credentials, Digest, ImageName};
+use std::path::{Path, PathBuf};
+
+#[derive(clap::Args, Debug)]
+pub struct PushArgs {
+    /// The image
+    name: String,
+    /// Its name there: REGISTRY/NAME:TAG
+    to: String,
+    /// A Docker configuration with the registry's password [default: $DOCKER_CONFIG/config.json or ~/.docker/config.json, where there is one]
+    #[arg(long)]
+    docker_config: Option<PathBuf>,
+    #[command(flatten)]
+    registries: RegistryArgs,
+    /// Where `skiff build` keeps images
+    #[arg(long, default_value = "/var/lib/skiff/build")]
+    data_dir: PathBuf,
+    #[command(flatten)]
+    cluster: Cluster,
+}
+
+/// What was done, in a line.
+pub async fn run(args: PushArgs) -> anyhow::Result<String> {
+    let docker_config = read_docker_config(args.docker_config.clone())?;
+    let built = args.data_dir.join("images");
+    if built.exists() {
+        skiff_runtime::data_format::check(&args.data_dir)?;
+    }
+    let own = built.join("images.json").exists().then(|| open(&built, &args)).transpose()?;
+    if let Some((store, image)) = own.and_then(|store| store.resolve(&args.name).map(|image| (store, image))) {
+        send(&store, &image.manifest, &args.to, &docker_config).await?;
+        return Ok(format!("pushed {} ({})\n", args.to, image.manifest));
+    }
+    let scratch = std::env::temp_dir().join(format!("skiff-push-{}", std::process::id()));
+    let sent = from_cluster(&scratch, &args, &docker_config).await;
+    let _ = std::fs::remove_dir_all(&scratch);
+    Ok(format!("pushed {} ({})\n", args.to, sent?))
+}
+
+fn open(dir: &Path, args: &PushArgs) -> anyhow::Result<ImageStore> {
+    let store = ImageStore::open(dir, &args.registries.insecure)?;
+    args.registries.apply(&store)?;
+    store.trust(args.data_dir.join("registries"));
+    Ok(store)
+}
+
+/// Fetches what the cluster keeps and sends it on, an image for several platforms as a whole.
+async fn from_cluster(scratch: &Path, args: &PushArgs, docker_config: &[u8]) -> anyhow::Result<Digest> {
+    let api = args.cluster.api().with_context(|| format!("{} was not built on this machine", args.name))?;
+    let channel = api.grpc()?;
+    let request = pb::ImageRequest { reference: args.name.clone(), ..Default::default() };
+    let answer = skiff_client::grpc::client(channel.clone()).images(request).await;
+    let answer = answer.map_err(|status| skiff_client::grpc::explain(api.host(), &status))?;
+    let kept = answer.into_inner().images.into_iter().next().with_context(|| {
+        format!("there is no image {}: it was not built on this machine, and the cluster does not keep it", args.name)
+    })?;
+    let store = open(scratch, args)?;
+    transfer::fetch_packed(&store, channel, &kept).await?;
+    let manifest = Digest::parse(&kept.manifest)?;
+    send(&store, &manifest, &args.to, docker_config).await?;
+    Ok(manifest)
+}
+
+/// Sends a manifest with all that belongs to it to a registry, with the password that a Docker configuration has for it.
+pub async fn send(store: &ImageStore, manifest: &Digest, to: &str, docker_config: &[u8]) -> anyhow::Result<()> {
+    let to = ImageName::parse(to)?;
+    let credentials = Credentials::from_user_config(docker_config, &to);
+    Ok(store.push(manifest, &to, credentials.as_ref()).await?)
+}
+
+/// The configuration that was named must be there; the usual one may be absent.
+pub fn read_docker_config(named: Option<PathBuf>) -> anyhow::Result<Vec<u8>> {
+    if let Some(path) = named {
+        return std::fs::read(&path).with_context(|| format!("reading the Docker configuration {}", path.display()));
+    }
+    let folder = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
+    let folder = folder.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".docker")));
+    Ok(folder.and_then(|f| std::fs::read(f.join("config.json")).ok()).unwrap_or_default())
+}

@@ -1,0 +1,177 @@
+//! `skiff rebalance`: pods that would go elsewhere if they were placed now are moved there, one after the other, as far as budgets let them.
+//!
+//! Nothing moves by itself: a scheduler looks at a pod once, and a node that joins stays empty until somebody asks.
+
+use super::output::say;
+use super::target::Cluster;
+use super::whatif::WhatIf;
+use crate::commands::cluster::{is_owned_by, is_ready, items};
+use anyhow::bail;
+use serde_json::json;
+use skiff_client::Api;
+use skiff_view::{Key, Pod};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+/// How long a replacement may take to be ready before nothing more is moved.
+const READY_MAX: Duration = Duration::from_secs(120);
+
+/// Move pods from full nodes to emptier ones, within their disruption budgets
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Only say what would move
+    #[arg(long)]
+    dry_run: bool,
+    /// How much emptier the other node must be, percent of its size
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(i64).range(1..=100))]
+    margin: i64,
+    /// The most pods to move
+    #[arg(long, default_value_t = 10)]
+    max: usize,
+    #[command(flatten)]
+    cluster: Cluster,
+}
+
+/// A pod, and the load of both nodes with it, thousandths.
+#[derive(Debug, PartialEq)]
+struct Move {
+    pod: Key,
+    owner: String,
+    from: String,
+    to: String,
+    loads: (i64, i64),
+}
+
+pub async fn run(options: Options) -> anyhow::Result<ExitCode> {
+    let api = options.cluster.api()?;
+    let moves = plan(&mut WhatIf::load(&api).await?, options.margin * 10, options.max)?;
+    if moves.is_empty() {
+        say("No pod would be much better off on another node.\n")?;
+    }
+    for step in &moves {
+        let (before, after) = step.loads;
+        let percent = |load: i64| format!("{}.{} %", load / 10, load % 10);
+        let word = if options.dry_run { "would move" } else { "moves" };
+        say(&format!(
+            "{} {word} from {} ({} taken) to {} ({} with it)\n",
+            step.pod,
+            step.from,
+            percent(before),
+            step.to,
+            percent(after)
+        ))?;
+        if !options.dry_run {
+            carry_out(&api, step).await?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Whether somebody makes another pod in its place, wherever that is.
+fn is_movable(pod: &Pod) -> bool {
+    let kinds = ["ReplicaSet", "ReplicationController", "StatefulSet"];
+    pod.identity.controller().is_some_and(|owner| kinds.contains(&&*owner.kind))
+}
+
+/// The moves that gain most, each with those before it made.
+fn plan(cluster: &mut WhatIf, margin: i64, max: usize) -> anyhow::Result<Vec<Move>> {
+    let mut moves: Vec<Move> = Vec::new();
+    let nodes: Vec<String> = cluster.view.nodes.iter().map(|(key, _)| key.name.clone()).collect();
+    while moves.len() < max {
+        let mut best: Option<Move> = None;
+        for from in &nodes {
+            for (key, pod) in cluster.pods_on(from).into_iter().filter(|(_, pod)| is_movable(pod)) {
+                if moves.iter().any(|made| made.pod == key) {
+                    continue;
+                }
+                cluster.unplace(&key)?;
+                let found = better(cluster, &key, from, margin);
+                cluster.place(&key, from)?;
+                let Some((to, loads)) = found else { continue };
+                let gain = |(before, after): (i64, i64)| before - after;
+                if best.as_ref().is_none_or(|best| gain(loads) > gain(best.loads)) {
+                    let owner = pod.identity.controller().map(|owner| owner.uid.clone()).unwrap_or_default();
+                    best = Some(Move { pod: key, owner, from: from.clone(), to, loads });
+                }
+            }
+        }
+        let Some(step) = best else { break };
+        cluster.place(&step.pod, &step.to)?;
+        moves.push(step);
+    }
+    Ok(moves)
+}
+
+/// Where the pod would go now, if that is emptier by the margin than where it is.
+fn better(cluster: &WhatIf, pod: &Key, from: &str, margin: i64) -> Option<(String, (i64, i64))> {
+    let outlooks = cluster.outlooks(pod)?;
+    let here = outlooks.iter().find(|outlook| outlook.node == from)?.score?;
+    let first = outlooks.first().filter(|outlook| outlook.node != from)?;
+    let there = first.score?;
+    (here.load - there.load >= margin).then(|| (first.node.clone(), (here.load, there.load)))
+}
+
+/// Evicts the pod, and waits until its owner has as many that are ready as before.
+async fn carry_out(api: &Api, step: &Move) -> anyhow::Result<()> {
+    let Key { namespace, name } = &step.pod;
+    let path = format!("/api/v1/namespaces/{namespace}/pods");
+    let ready = async || {
+        let pods = api.get(&path).await?;
+        let there = items(&pods)
+            .any(|pod| pod["metadata"]["name"] == name.as_str() && pod["spec"]["nodeName"] == step.from.as_str());
+        anyhow::Ok((there, items(&pods).filter(|pod| is_owned_by(pod, &step.owner) && is_ready(pod)).count()))
+    };
+    let (_, before) = ready().await?;
+    let eviction =
+        json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name, "namespace": namespace}});
+    api.post(&format!("{path}/{name}/eviction"), &eviction).await?;
+    let begun = Instant::now();
+    while !matches!(ready().await?, (false, now) if now >= before) {
+        if begun.elapsed() > READY_MAX {
+            bail!(
+                "{} was evicted, and no other pod is ready in its place after {READY_MAX:?}: nothing more is moved",
+                step.pod
+            );
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::Value;
+    use skiff_view::Resource;
+
+    /// Nodes of 4 cores with pods of one core each; which moves are planned.
+    #[test]
+    fn pods_go_from_full_nodes_to_empty_ones() {
+        let check = |pods: &[(&str, &str)], margin: i64, expect: &[&str]| {
+            let mut objects: Vec<(Resource, Value)> = ["a", "b", "c"]
+                .map(|name| {
+                    let amounts = json!({"cpu": "4", "memory": "8Gi", "pods": "110"});
+                    (
+                        Resource::new("", "v1", "nodes"),
+                        json!({"metadata": {"name": name, "uid": name}, "status": {"allocatable": amounts}}),
+                    )
+                })
+                .into();
+            for (n, (node, kind)) in pods.iter().enumerate() {
+                let owner = json!([{"apiVersion": "apps/v1", "kind": kind, "name": "o", "uid": format!("o{n}"), "controller": true}]);
+                let container = json!({"name": "c", "resources": {"requests": {"cpu": "1"}}});
+                let pod = json!({"metadata": {"name": format!("p{n}"), "namespace": "d", "uid": format!("p{n}"), "ownerReferences": owner},
+                    "spec": {"nodeName": node, "schedulerName": "default-scheduler", "containers": [container]}, "status": {"phase": "Running"}});
+                objects.push((Resource::new("", "v1", "pods"), pod));
+            }
+            let moves = plan(&mut WhatIf::of(objects).unwrap(), margin, 10).unwrap();
+            let said: Vec<_> = moves.iter().map(|m| format!("{} {} {}", m.pod.name, m.from, m.to)).collect();
+            assert_eq!(said, expect, "{pods:?}");
+        };
+        let set = "ReplicaSet";
+        check(&[("a", set), ("b", set), ("c", set)], 200, &[]);
+        check(&[("a", set), ("a", set), ("a", set), ("a", set)], 200, &["p0 a b", "p1 a c"]);
+        check(&[("a", set), ("a", set), ("a", set), ("a", set)], 600, &["p0 a b"]);
+        check(&[("a", "DaemonSet"), ("a", "DaemonSet"), ("a", "DaemonSet")], 200, &[]);
+    }
+}

@@ -1,0 +1,308 @@
+//! `skiff server` and `skiff agent`: options of the two long-running processes.
+
+use crate::commands::access::AccessArgs;
+use anyhow::Context as _;
+use skiff_client::registries::PullArgs;
+use skiff_identity::Hidden;
+use skiff_ingress::Ports;
+use skiff_node::network_args::NetworkArgs;
+use skiff_node::pressure_args::PressureArgs;
+use skiff_server::HostNetwork;
+use std::ffi::OsString;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+/// So many addresses of each range of the pool are used.
+const POOL_MAX: u64 = 4096;
+
+/// Run a server of the cluster: store, API, controllers, scheduler.
+#[derive(clap::Args, Debug)]
+pub struct ServerArgs {
+    /// This server's name [default: the host name]
+    #[arg(long, help_heading = "Server")]
+    name: Option<String>,
+    /// Where everything is kept
+    #[arg(long, default_value = "/var/lib/skiff", help_heading = "Server")]
+    data_dir: PathBuf,
+    /// Where the API listens
+    #[arg(long, default_value = "0.0.0.0:6443", help_heading = "Server")]
+    listen: SocketAddr,
+    /// The address at which servers and agents reach this server [default: that of the default route]
+    #[arg(long, help_heading = "Server")]
+    advertise: Option<IpAddr>,
+    /// Where the other servers reach this one's store
+    #[arg(long, default_value_t = 2380, help_heading = "Server")]
+    peer_port: u16,
+    /// A server to join: HOST[:PORT] or https://HOST[:PORT]; the first start also needs --token
+    #[arg(long, help_heading = "Server")]
+    join: Option<String>,
+    /// How long the certificates that this server gives out are good, for trials: each is renewed at half of it
+    #[arg(long, hide = true, env = "SKIFF_CERTIFICATE_LIFE", default_value_t = skiff_identity::LEAF_LIFE, help_heading = "Server")]
+    certificate_life: jiff::SignedDuration,
+    /// A server's token (skiff token create --server)
+    #[arg(long, env = "SKIFF_TOKEN", hide_env_values = true, help_heading = "Server")]
+    token: Option<Hidden>,
+    /// A further name or address for the API's certificate
+    #[arg(long, help_heading = "Server")]
+    tls_san: Vec<String>,
+    /// The ranges of pods' addresses, IPv4 or IPv6, with commas between; those of one family are used in turn, and more can be added later
+    #[arg(long, default_value = "10.42.0.0/16", help_heading = "Cluster network")]
+    cluster_cidr: String,
+    /// The range of Services' addresses, in the same families
+    #[arg(long, default_value = "10.43.0.0/16", help_heading = "Cluster network")]
+    service_cidr: String,
+    /// The prefix of a new node's part of the pods' IPv4 addresses
+    #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u8).range(8..=30), help_heading = "Cluster network")]
+    node_cidr_mask_size_ipv4: u8,
+    /// The same for IPv6
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u8).range(8..=126), help_heading = "Cluster network")]
+    node_cidr_mask_size_ipv6: u8,
+    /// Ranges of the nodes' own subnet that nobody else uses, for Services with the loadBalancerClass skiff.dev/pool; the same on every server
+    #[arg(long, value_delimiter = ',', value_name = "CIDR", help_heading = "Cluster network")]
+    load_balancer_pool: Vec<skiff_network::Cidr>,
+    /// Static tokens: lines of token,user,uid,"group1,group2"
+    #[arg(long, help_heading = "Authentication")]
+    token_auth_file: Option<PathBuf>,
+    #[command(flatten)]
+    access: AccessArgs,
+    /// A token to accept from the start
+    #[arg(
+        long,
+        hide = true,
+        env = "SKIFF_BOOTSTRAP_TOKENS",
+        hide_env_values = true,
+        value_delimiter = ',',
+        help_heading = "Server"
+    )]
+    bootstrap_token: Vec<Hidden>,
+    /// How long after a node is found lost its replicas get spares on other nodes, in milliseconds
+    #[arg(long, default_value_t = 500, help_heading = "Failover")]
+    eviction_grace_ms: i64,
+    /// What stateful pods on a lost node do unless annotated otherwise: wait for it, or fence (run under a lease and move); the same on every server
+    #[arg(long, default_value = "wait", value_name = "wait|fence", help_heading = "Failover")]
+    stateful_failover: skiff_api::fencing::Failover,
+    /// Refuse requests without credentials altogether
+    #[arg(long, help_heading = "Authentication")]
+    no_anonymous: bool,
+    /// Serve the API only: no controllers, no scheduler
+    #[arg(long, help_heading = "Server")]
+    no_controllers: bool,
+    /// Kinds that are encrypted in the store: resource or resource.group; the same on every server. Empty for none
+    #[arg(
+        long = "encrypt-resources",
+        alias = "seal",
+        value_name = "RESOURCES",
+        env = "SKIFF_SEAL",
+        value_delimiter = ',',
+        default_value = "secrets",
+        help_heading = "Encryption at rest"
+    )]
+    seal: Vec<String>,
+    /// Run no pods on this machine
+    #[arg(long, help_heading = "Server")]
+    no_agent: bool,
+    /// A further name (host:port) of this cluster's own registry of images, for who reaches it by another address; the same on every server
+    #[arg(long, help_heading = "Images")]
+    registry_name: Vec<String>,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+/// Flags that configure a node. A server forwards them to its own agent.
+#[derive(clap::Args, Debug)]
+struct NodeArgs {
+    #[command(flatten, next_help_heading = "Pods")]
+    settings: skiff_node::settings::Settings,
+    /// Maximum number of processes and threads in a pod; 0 for no limit
+    #[arg(long, default_value_t = 4096)]
+    pod_pids_limit: u64,
+    /// Unsafe sysctls that pods may set: names, or prefixes that end in *
+    #[arg(long, value_delimiter = ',')]
+    allowed_unsafe_sysctls: Vec<String>,
+    #[command(flatten, next_help_heading = "Node network")]
+    network: NetworkArgs,
+    #[command(flatten)]
+    ingress: IngressArgs,
+    #[command(flatten, next_help_heading = "Images")]
+    registries: PullArgs,
+    #[command(flatten, next_help_heading = "Eviction and image garbage collection")]
+    pressure: PressureArgs,
+}
+
+impl NodeArgs {
+    /// The node flags among `matches`, as they were typed. Defaults and environment variables need no forwarding.
+    fn typed(matches: &clap::ArgMatches) -> Vec<OsString> {
+        let node = <Self as clap::Args>::augment_args(clap::Command::new("node"));
+        let mut flags = Vec::new();
+        for arg in node.get_arguments() {
+            let (id, flag) = (arg.get_id().as_str(), format!("--{}", arg.get_long().unwrap_or_default()));
+            if matches.value_source(id) != Some(clap::parser::ValueSource::CommandLine) {
+                continue;
+            }
+            if arg.get_action().takes_values() {
+                let values = matches.get_raw(id).into_iter().flatten();
+                flags.extend(values.map(|value| [flag.as_ref(), value].join(std::ffi::OsStr::new("="))));
+            } else {
+                flags.push(flag.into());
+            }
+        }
+        flags
+    }
+}
+
+/// Where a machine serves Ingresses, while there are any.
+#[derive(clap::Args, Debug)]
+pub struct IngressArgs {
+    /// The port on which this machine serves Ingresses over HTTP, while there are any; 0 for none
+    #[arg(long, default_value_t = 80)]
+    ingress_http_port: u16,
+    /// The same over HTTPS
+    #[arg(long, default_value_t = 443)]
+    ingress_https_port: u16,
+}
+
+impl IngressArgs {
+    fn ports(&self) -> Ports {
+        let some = |port: u16| Some(port).filter(|port| *port != 0);
+        Ports { http: some(self.ingress_http_port), https: some(self.ingress_https_port) }
+    }
+}
+
+/// Run a node: its pods, network and DNS.
+#[derive(clap::Args, Debug)]
+pub struct AgentArgs {
+    /// Any server, or a load balancer in front of them: HOST[:PORT] or https://HOST[:PORT]
+    #[arg(long, help_heading = "Agent")]
+    server: String,
+    /// An agent's token (skiff token create); needed once
+    #[arg(long, env = "SKIFF_TOKEN", hide_env_values = true, help_heading = "Agent")]
+    token: Option<Hidden>,
+    /// The node's name [default: the host name]
+    #[arg(long, help_heading = "Agent")]
+    node_name: Option<String>,
+    /// Where everything is kept
+    #[arg(long, default_value = "/var/lib/skiff", help_heading = "Agent")]
+    data_dir: PathBuf,
+    /// A label for the node, key=value
+    #[arg(long, help_heading = "Agent")]
+    node_label: Vec<String>,
+    /// The control group that holds the pods
+    #[arg(long, default_value = "skiff", help_heading = "Agent")]
+    cgroup: String,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+fn host_name() -> anyhow::Result<String> {
+    let name = nix::unistd::gethostname().context("reading the host name; give --name")?;
+    Ok(name.to_string_lossy().to_lowercase())
+}
+
+impl ServerArgs {
+    /// `matches` are those that `self` was parsed from.
+    pub fn options(self, matches: &clap::ArgMatches) -> anyhow::Result<skiff_server::Options> {
+        let advertise = match self.advertise {
+            Some(address) => address,
+            None if !self.listen.ip().is_unspecified() => self.listen.ip(),
+            None => skiff_daemon::address::default_address()?,
+        };
+        let mut listen = self.listen;
+        // "Everywhere" is to hold where this server says that it is.
+        if advertise.is_ipv6() && listen.ip().is_unspecified() {
+            listen.set_ip(IpAddr::from([0u16; 8]));
+        }
+        self.node.pressure.config()?;
+        let mut agent_flags = NodeArgs::typed(matches);
+        if self.node.network.node_ip.is_empty() {
+            agent_flags.push(format!("--node-ip={advertise}").into());
+        }
+        let open_firewall =
+            (!self.node.network.no_firewall_rules).then_some(skiff_network::firewall::start_for_server as _);
+        Ok(skiff_server::Options {
+            name: self.name.map_or_else(host_name, Ok)?,
+            data_dir: self.data_dir,
+            listen,
+            advertise,
+            advertise_is_detected: self.advertise.is_none() && self.listen.ip().is_unspecified(),
+            peer_port: self.peer_port,
+            join: self.join.map(|address| (address, self.token.map(|token| token.0))),
+            tls_san: self.tls_san,
+            cluster_cidr: self.cluster_cidr,
+            service_cidr: self.service_cidr,
+            balancer_pool: self
+                .load_balancer_pool
+                .iter()
+                .flat_map(|range| (0..POOL_MAX).map_while(|n| range.nth(n)))
+                .collect(),
+            node_prefixes: [self.node_cidr_mask_size_ipv4, self.node_cidr_mask_size_ipv6],
+            host: HostNetwork { check_ranges: skiff_network::check_ranges, open_firewall },
+            token_file: self.token_auth_file,
+            admission: self.access.admission(),
+            requests: self.access.requests(),
+            audit: self.access.audit(),
+            sign_in: self.access.sign_in()?,
+            authorizers: self.access.authorizers(),
+            bootstrap_tokens: self.bootstrap_token.into_iter().map(|token| token.0).collect(),
+            eviction_grace_ms: self.eviction_grace_ms,
+            stateful_failover: self.stateful_failover,
+            certificate_life: self.certificate_life,
+            anonymous: !self.no_anonymous,
+            controllers: !self.no_controllers,
+            agent_flags: (!self.no_agent).then_some(agent_flags),
+            sealed: self.seal.into_iter().filter(|kind| !kind.is_empty()).collect(),
+            registries: self.node.registries,
+            registry_names: self.registry_name,
+        })
+    }
+}
+
+impl AgentArgs {
+    pub fn options(self) -> anyhow::Result<skiff_node::Options> {
+        let label = |text: &String| {
+            let (key, value) =
+                text.split_once('=').with_context(|| format!("--node-label {text:?} is not key=value"))?;
+            anyhow::Ok((key.to_owned(), value.to_owned()))
+        };
+        Ok(skiff_node::Options {
+            node: self.node_name.map_or_else(host_name, Ok)?,
+            server: self.server,
+            token: self.token.map(|token| token.0),
+            data_dir: self.data_dir,
+            network: self.node.network,
+            labels: self.node_label.iter().map(label).collect::<Result<_, _>>()?,
+            cgroup: self.cgroup,
+            registries: self.node.registries,
+            pod_pids_limit: self.node.pod_pids_limit,
+            allowed_unsafe_sysctls: self.node.allowed_unsafe_sysctls,
+            ingress: self.node.ingress.ports(),
+            pressure: self.node.pressure.config()?,
+            settings: self.node.settings,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::{Args, FromArgMatches};
+
+    fn parse<T: Args + FromArgMatches>(flags: impl IntoIterator<Item = OsString>) -> (T, clap::ArgMatches) {
+        let matches = T::augment_args(clap::Command::new("skiff").no_binary_name(true)).get_matches_from(flags);
+        (T::from_arg_matches(&matches).unwrap(), matches)
+    }
+
+    #[test]
+    fn a_server_forwards_its_node_flags_to_its_agent() {
+        let typed = "--name m --advertise 192.0.2.1 --overlay vxlan --mtu 1400 --dns-upstream ::1 --dns-upstream corp=192.0.2.9:54 \
+            --pod-pids-limit 77 --seccomp-default --allowed-unsafe-sysctls kernel.msg*,net.core.somaxconn \
+            --insecure-registry a:1 --insecure-registry b:2 --ingress-http-port 8080 --ingress-https-port 0 \
+            --registry-ca c:3=ca.crt --image-credential-provider-config /p.yaml --image-credential-provider-bin-dir /p \
+            --eviction-hard= --system-reserved cpu=250m,memory=1Gi --eviction-pressure-transition-period 7s";
+        let (mut server, matches) = parse::<ServerArgs>(typed.split_whitespace().map(Into::into));
+        let flags = ServerArgs::from_arg_matches(&matches).unwrap().options(&matches).unwrap().agent_flags.unwrap();
+        let (agent, _) = parse::<AgentArgs>(flags.into_iter().chain(["--server=s".into()]));
+        server.node.network.node_ip = vec![[192, 0, 2, 1].into()];
+        assert_eq!(format!("{:?}", agent.node), format!("{:?}", server.node));
+        assert_eq!(agent.options().unwrap().pod_pids_limit, 77);
+    }
+}

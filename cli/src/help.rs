@@ -1,0 +1,78 @@
+//! Adds the examples of `examples.txt` to `--help`. Its tests generate the command reference in the docs.
+
+use clap::Command;
+
+fn examples() -> impl Iterator<Item = &'static str> {
+    include_str!("examples.txt").lines().filter(|line| !line.starts_with('#'))
+}
+
+/// Adds its examples to `command`, which is invoked as `path`, and to each of its subcommands.
+pub fn with_examples(command: Command, path: &str) -> Command {
+    let is_own = |line: &&str| line.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '));
+    let own: Vec<_> = examples().filter(is_own).collect();
+    let command = command.mut_subcommands(|sub| {
+        let path = format!("{path} {}", sub.get_name());
+        with_examples(sub, &path)
+    });
+    match own.is_empty() {
+        true => command,
+        false if path == "skiff" => {
+            command.after_help("Examples:\n  skiff up\n  skiff apply -f manifests/hello\n  skiff get pods")
+        }
+        false => command.after_help(format!("Examples:\n  {}", own.join("\n  "))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::command;
+    use std::fmt::Write as _;
+
+    /// Every visible command with its path, parents first.
+    fn visible<'c>(command: &'c Command, path: &str) -> Vec<(String, &'c Command)> {
+        let shown = command.get_subcommands().filter(|sub| !sub.is_hide_set() && sub.get_name() != "help");
+        let below = shown.flat_map(|sub| visible(sub, &format!("{path} {}", sub.get_name())));
+        std::iter::once((path.to_owned(), command)).chain(below).collect()
+    }
+
+    #[test]
+    fn every_command_has_an_example_that_parses() {
+        for (path, command) in visible(&command(), "skiff") {
+            assert!(command.get_after_help().is_some(), "add an example of `{path}` to examples.txt");
+        }
+        for line in examples() {
+            command().try_get_matches_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
+        }
+    }
+
+    #[test]
+    fn earlier_names_still_parse() {
+        for line in ["skiff sealing status", "skiff server --seal secrets,configmaps"] {
+            command().try_get_matches_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
+        }
+    }
+
+    /// To update the page, run this test with `SKIFF_BLESS=1`.
+    #[test]
+    fn the_command_reference_is_current() {
+        let mut root = command();
+        root.build();
+        let mut page =
+            "# Commands and flags\n\nThis page is generated from `skiff COMMAND -h`. `--help` prints more detail.\n"
+                .to_owned();
+        for (path, command) in visible(&root, "skiff") {
+            if path == "skiff" || !command.has_subcommands() {
+                let help = command.clone().render_help().to_string();
+                let lines: Vec<_> = help.lines().map(str::trim_end).collect();
+                let _ = writeln!(page, "\n## {path}\n\n```text\n{}\n```", lines.join("\n"));
+            }
+        }
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/commands.md");
+        if std::env::var_os("SKIFF_BLESS").is_some() {
+            std::fs::write(path, &page).unwrap();
+        }
+        let is_current = std::fs::read_to_string(path).is_ok_and(|text| text == page);
+        assert!(is_current, "docs/reference/commands.md is out of date; run `SKIFF_BLESS=1 cargo test -p skiff-cli`");
+    }
+}

@@ -1,0 +1,32 @@
+//! The `skiff` command line: parses arguments, and starts a server, an agent or a client command.
+
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+#![allow(clippy::result_large_err, reason = "a Status is the API's answer; it is made on failures only")]
+
+mod cli;
+pub mod commands;
+mod data_dir;
+mod help;
+mod memory;
+mod secrets;
+pub mod workload;
+
+use anyhow::Context as _;
+use skiff_daemon::process;
+
+/// The entry point of the binary, which is also the pod helper and the data plane process.
+pub fn main(version: &'static str) -> std::process::ExitCode {
+    process::set_version(version);
+    // These must run while the process has one thread. Neither returns if the process has that role.
+    skiff_runtime::maybe_run_helper();
+    skiff_node::dataplane::maybe_run();
+    skiff_identity::install_crypto();
+    let restart = |code| process::restart_if_requested().context("restarting").map(|()| code);
+    match cli::run().and_then(restart) {
+        Ok(code) => code,
+        Err(error) => {
+            eprintln!("skiff: {error:#}");
+            std::process::ExitCode::FAILURE
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! A range of cluster IPs for Services, of a size that the allocator can use.
+
+use skiff_types::cidr::Cidr as Range;
+use std::net::IpAddr;
+
+skiff_types::message_error! {
+    /// A range that cannot hold cluster IPs.
+    InvalidServiceCidr
+}
+
+/// A range such as `10.43.0.0/16` or `fd00:43::/112`, with a prefix of 8 to 30 bits (to 126 for IPv6).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ServiceCidr(Range);
+
+impl ServiceCidr {
+    /// The number of addresses to allocate from: all of them, up to 2^31.
+    pub fn size(&self) -> u32 {
+        self.0.size().min(1 << 31) as u32
+    }
+
+    /// The address `offset` above the base, or the last one if the range is smaller.
+    pub fn nth(&self, offset: u32) -> IpAddr {
+        self.0.nth(offset.into()).unwrap_or(self.0.last())
+    }
+
+    /// The distance of an address from the base, or `None` if it is outside the range.
+    pub fn offset(&self, ip: IpAddr) -> Option<u128> {
+        self.0.offset(ip)
+    }
+
+    /// `IPv4` or `IPv6`.
+    pub fn family(&self) -> &'static str {
+        family(self.0.base())
+    }
+}
+
+/// `IPv4` or `IPv6`, as the API names them.
+pub(crate) fn family(ip: IpAddr) -> &'static str {
+    if ip.is_ipv4() { "IPv4" } else { "IPv6" }
+}
+
+impl Default for ServiceCidr {
+    fn default() -> ServiceCidr {
+        ServiceCidr(Range::around([10, 43, 0, 0], 16))
+    }
+}
+
+impl std::fmt::Display for ServiceCidr {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl std::str::FromStr for ServiceCidr {
+    type Err = InvalidServiceCidr;
+
+    fn from_str(text: &str) -> Result<ServiceCidr, InvalidServiceCidr> {
+        let range = text.parse::<Range>().map_err(|error| error.to_string())?;
+        if range.prefix() < 8 || range.size() < 4 {
+            return Err(format!("the prefix of {text} must have 8 to 30 bits (to 126 for IPv6)").into());
+        }
+        Ok(ServiceCidr(range))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges() {
+        let cidr: ServiceCidr = "10.43.0.0/16".parse().unwrap();
+        assert_eq!((cidr.size(), cidr.nth(10).to_string()), (65536, "10.43.0.10".into()));
+        assert_eq!(cidr.offset("10.43.1.0".parse().unwrap()), Some(256));
+        assert_eq!(cidr.offset("10.44.0.0".parse().unwrap()), None);
+        let vast: ServiceCidr = "fd43::/64".parse().unwrap();
+        assert_eq!((vast.size(), vast.nth(10).to_string()), (1 << 31, "fd43::a".into()));
+        assert_eq!(["fd43::1:0:0", "fd43:0:0:1::"].map(|ip| vast.offset(ip.parse().unwrap())), [Some(1 << 32), None]);
+        assert_eq!(cidr.offset("::a2b:1".parse().unwrap()), None);
+        for bad in ["fd43::/127", "fd43::/200", "10.43.0.0", "x/16", "10.43.0.1/16", "10.0.0.0/31"] {
+            assert!(bad.parse::<ServiceCidr>().is_err(), "{bad}");
+        }
+    }
+}

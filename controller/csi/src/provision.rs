@@ -1,0 +1,207 @@
+//! A volume for a claim that the binder has handed to a driver: empty, or a copy of another or of a snapshot.
+//!
+//! The claim is held from before the first call until the volume has an object or is surely not there. So a claim that is deleted while a driver is slow, or the
+//! leader changes, leaves no disk that nobody knows of.
+
+use crate::job::{Job, Request, Work, Write, hold, is_held, release, size};
+use crate::parameters::{Parameters, note};
+use crate::topology;
+use crate::world::{Near, World};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, PersistentVolumeSpec};
+use k8s_openapi::api::storage::v1::StorageClass;
+use serde_json::{Value, json};
+use skiff_api::meta;
+use skiff_csi::csi::{self, CapacityRange, CreateVolumeRequest, Handle, VolumeContentSource};
+use skiff_csi::terms::{Texts, capability, is_block, size_bytes};
+use skiff_view::claims::{class_of, storage, volume_name};
+use skiff_view::{Identity, Key};
+use std::sync::Arc;
+
+pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+pub const DELETION_SECRET: &str = "volume.kubernetes.io/provisioner-deletion-secret";
+/// Holds a volume until its data are gone.
+pub const HAS_DATA: &str = "external-provisioner.volume.kubernetes.io/finalizer";
+pub const SNAPSHOTS: &str = "snapshot.storage.k8s.io";
+const UNDER_WAY: &str = "skiff.dev/provisioning";
+const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+const SECRETS: [(&str, &str); 5] = [
+    ("controller-publish", "controllerPublishSecretRef"),
+    ("controller-expand", "controllerExpandSecretRef"),
+    ("node-stage", "nodeStageSecretRef"),
+    ("node-publish", "nodePublishSecretRef"),
+    ("node-expand", "nodeExpandSecretRef"),
+];
+
+pub fn job(world: &World<'_>, key: &Key, claim: &PersistentVolumeClaim) -> Option<Job> {
+    let is_under_way = is_under_way(claim);
+    let is_open = volume_name(claim).is_none();
+    let about = (is_open || is_under_way).then(|| world.claim_identity(key))??;
+    let driver = claim.metadata.annotations.as_ref().and_then(|all| all.get(PROVISIONER));
+    let is_made = world.volume(&format!("pvc-{}", about.uid)).is_some();
+    let is_wanted = is_open && !about.deleting;
+    let making = driver.filter(|driver| !is_made && world.serves(driver)).map(|by| make(world, about, claim, by));
+    let work = match making {
+        Some(Ok(work)) if is_under_way => work,
+        Some(Ok(_)) if is_wanted => Work::Write(hold(about, UNDER_WAY, json!({}))),
+        Some(Err(why)) if is_wanted => Work::Stuck(why),
+        _ if is_held(about, UNDER_WAY) && (is_made || !is_wanted) => Work::Write(release(about, UNDER_WAY)),
+        _ => return None,
+    };
+    Some(work.about(about, "ProvisioningFailed"))
+}
+
+fn is_under_way(claim: &PersistentVolumeClaim) -> bool {
+    claim.metadata.finalizers.iter().flatten().any(|one| one == UNDER_WAY)
+}
+
+/// Whether a driver may be copying from the claim or snapshot of this name.
+pub fn is_source(world: &World<'_>, kind: &str, key: &Key) -> bool {
+    let claims = world.view.persistent_volume_claims.namespace(&key.namespace).filter(|(_, claim)| is_under_way(claim));
+    let mut sources = claims.filter_map(|(_, claim)| claim.spec.as_ref().map(data_source));
+    sources.any(|source| source["kind"] == kind && source["name"] == key.name)
+}
+
+fn data_source(spec: &PersistentVolumeClaimSpec) -> Value {
+    if spec.data_source_ref.is_some() { json!(spec.data_source_ref) } else { json!(spec.data_source) }
+}
+
+fn make(world: &World<'_>, about: &Arc<Identity>, claim: &PersistentVolumeClaim, driver: &str) -> Result<Work, String> {
+    let spec = claim.spec.clone().unwrap_or_default();
+    let class_name = class_of(claim).unwrap_or_default();
+    let class = world.view.storage_classes.get(&Key::new("", class_name)).filter(|class| class.provisioner == driver);
+    let class = class.ok_or_else(|| format!("there is no StorageClass {class_name:?} of the driver {driver}"))?;
+    if spec.selector.is_some() {
+        return Err("a volume is made for its claim, which cannot select among them: take the selector away".into());
+    }
+    let parameters = Parameters {
+        all: class.parameters.clone().unwrap_or_default(),
+        made: ("pv", format!("pvc-{}", about.uid)),
+        asker: ("pvc", Key::clone(&about.key)),
+        annotations: claim.metadata.annotations.clone().unwrap_or_default(),
+    };
+    let used = |mode: &String| {
+        let (volume_mode, mount_options) = (spec.volume_mode.clone(), class.mount_options.clone());
+        let access_modes = Some(vec![mode.clone()]);
+        let like = PersistentVolumeSpec { access_modes, volume_mode, mount_options, ..Default::default() };
+        capability(&like, parameters.reserved("fstype"))
+    };
+    let node = parameters.annotations.get(SELECTED_NODE).map(String::as_str);
+    let required_bytes = storage(spec.resources.as_ref().and_then(|resources| resources.requests.as_ref()));
+    let request = CreateVolumeRequest {
+        name: parameters.made.1.clone(),
+        capacity_range: Some(CapacityRange { required_bytes }),
+        volume_capabilities: spec.access_modes.iter().flatten().map(used).collect(),
+        parameters: parameters.of_driver(),
+        secrets: Texts::new(),
+        volume_content_source: source(world, &about.key.namespace, &spec, driver, required_bytes)?,
+        accessibility_requirements: topology::required(world, class, node, &about.uid)?,
+    };
+    let (object, about) = (volume(about, &spec, class, &parameters)?, about.clone());
+    let is_unwanted = about.deleting || volume_name(claim).is_some();
+    let near = node.map_or(Near::Anywhere, Near::Node);
+    let call = world.call(driver, near, parameters.secret("provisioner")?, Request::Create(request));
+    Ok(call.then(move |answer| match answer {
+        Ok(answer) => made(object, &answer.volume, required_bytes),
+        Err(failure) if failure.is_final && is_unwanted => vec![release(&about, UNDER_WAY)],
+        Err(_) => Vec::new(),
+    }))
+}
+
+/// The volume's object, but for what the driver says.
+fn volume(
+    claim: &Identity,
+    spec: &PersistentVolumeClaimSpec,
+    class: &StorageClass,
+    parameters: &Parameters,
+) -> Result<Value, String> {
+    let mut annotations = note(DELETION_SECRET, parameters.secret("provisioner")?.as_ref());
+    annotations.insert(PROVISIONED_BY.into(), class.provisioner.clone());
+    let mut source = json!({"driver": class.provisioner, "fsType": parameters.reserved("fstype")});
+    for (purpose, field) in SECRETS {
+        if let Some(key) = parameters.secret(purpose)? {
+            source[field] = json!({"namespace": key.namespace, "name": key.name});
+        }
+    }
+    Ok(json!({
+        "apiVersion": "v1", "kind": "PersistentVolume",
+        "metadata": {"name": parameters.made.1, "annotations": annotations, "finalizers": [HAS_DATA]},
+        "spec": {
+            "csi": source, "accessModes": spec.access_modes, "volumeMode": spec.volume_mode, "mountOptions": class.mount_options,
+            "storageClassName": class.metadata.name, "persistentVolumeReclaimPolicy": class.reclaim_policy,
+            "claimRef": {"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+                "namespace": claim.key.namespace, "name": claim.key.name, "uid": claim.uid},
+        },
+    }))
+}
+
+fn made(mut object: Value, volume: &csi::Volume, required_bytes: i64) -> Vec<Write> {
+    object["spec"]["capacity"] = json!({"storage": size(volume.capacity_bytes.max(required_bytes))});
+    object["spec"]["nodeAffinity"] = topology::affinity(&volume.accessible_topology);
+    object["spec"]["csi"]["volumeHandle"] = json!(volume.volume_id);
+    object["spec"]["csi"]["volumeAttributes"] = json!(volume.volume_context);
+    let message = format!("Successfully provisioned volume {}", meta::name(&object));
+    vec![Write::Create(object), Write::Event("ProvisioningSucceeded", message)]
+}
+
+/// What a volume begins with.
+struct Original<'a> {
+    source: VolumeContentSource,
+    driver: &'a str,
+    size_bytes: i64,
+    /// None: it is not known, or may change.
+    is_block: Option<bool>,
+}
+
+fn source(
+    world: &World<'_>,
+    namespace: &str,
+    spec: &PersistentVolumeClaimSpec,
+    driver: &str,
+    required_bytes: i64,
+) -> Result<Option<VolumeContentSource>, String> {
+    let named = data_source(spec);
+    let (kind, key) = (meta::str_at(&named, &["kind"]), Key::new(namespace, meta::str_at(&named, &["name"])));
+    if !["", namespace].contains(&meta::str_at(&named, &["namespace"])) {
+        return Err("a dataSource must be in the claim's own namespace".into());
+    }
+    let original = match (meta::str_at(&named, &["apiGroup"]), kind) {
+        (_, "") => return Ok(None),
+        ("", "PersistentVolumeClaim") => world.volume_of(&key).map(|volume| Original {
+            source: VolumeContentSource { snapshot: None, volume: Some(Handle { id: volume.handle() }) },
+            driver: volume.driver(),
+            size_bytes: size_bytes(volume.driven.spec),
+            is_block: Some(is_block(volume.driven.spec)),
+        }),
+        (SNAPSHOTS, "VolumeSnapshot") => snapshot(world, &key),
+        _ => return Err(format!("no driver copies a {kind}: the claim waits for a populator of that kind")),
+    };
+    let why = match original {
+        None => "is not there, not ready, or of no driver".into(),
+        Some(it) if it.driver != driver => format!("is of another driver, {}", it.driver),
+        Some(it) if it.size_bytes > required_bytes => format!("has {}: ask for that at least", size(it.size_bytes)),
+        // Who wrote a device's bytes would have the kernel read them as a file system.
+        Some(it) if it.is_block == Some(spec.volume_mode.as_deref() != Some("Block")) => {
+            "has another volumeMode".into()
+        }
+        Some(it) => return Ok(Some(it.source)),
+    };
+    Err(format!("its dataSource, the {kind} {key}, {why}"))
+}
+
+/// The content must name the snapshot: anybody can write one that names another's content.
+fn snapshot<'a>(world: &World<'a>, key: &Key) -> Option<Original<'a>> {
+    let snapshot = &world.view.snapshots.get(key)?.json;
+    let name = meta::str_at(snapshot, &["status", "boundVolumeSnapshotContentName"]);
+    let content = &world.view.snapshot_contents.get(&Key::new("", name))?.json;
+    let is_its = content["spec"]["volumeSnapshotRef"]["uid"] == meta::uid(snapshot);
+    let id = content["status"]["snapshotHandle"].as_str()?.to_owned();
+    let may_change =
+        meta::annotation(content, "snapshot.storage.kubernetes.io/allow-volume-mode-change") == Some("true");
+    (is_its && content["status"]["readyToUse"] == true && !meta::is_being_deleted(content)).then(|| Original {
+        source: VolumeContentSource { snapshot: Some(Handle { id }), volume: None },
+        driver: meta::str_at(content, &["spec", "driver"]),
+        size_bytes: content["status"]["restoreSize"].as_i64().unwrap_or(0),
+        is_block: content["spec"]["sourceVolumeMode"].as_str().filter(|_| !may_change).map(|mode| mode == "Block"),
+    })
+}

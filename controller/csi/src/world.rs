@@ -1,0 +1,120 @@
+//! What jobs are decided by, and where a driver's controller service may be asked.
+//!
+//! That a node says it has a driver is not enough: a stolen one would be handed the secrets of the storage, and say which volume a claim gets. Who may write to
+//! `kube-system` decides, by a label on the driver's pods.
+
+use crate::job::{Call, Request};
+use k8s_openapi::api::core::v1::PersistentVolume;
+use serde_json::Value;
+use skiff_api::meta;
+use skiff_csi::terms::{Driven, Texts};
+use skiff_reconcile::Liveness;
+use skiff_view::claims::reach;
+use skiff_view::{Identity, Key, Resource, View};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Its value is the driver's name.
+pub const LABEL: &str = "skiff.dev/csi-controller";
+
+pub struct World<'a> {
+    pub view: &'a View,
+    pub liveness: &'a Liveness,
+}
+
+/// Which of a driver's nodes are asked, if it has such a one: there are drivers of which each node knows its own volumes only.
+#[derive(Clone, Copy)]
+pub enum Near<'a> {
+    Anywhere,
+    Node(&'a str),
+    Volume(&'a PersistentVolume),
+}
+
+impl<'a> World<'a> {
+    /// A node makes no pods but those that it controls itself, and changes the labels of none.
+    fn trusted_nodes(&self, driver: &str) -> BTreeSet<String> {
+        let labels = Texts::from([(LABEL.into(), driver.into())]);
+        let pods = self.view.pods_labelled("kube-system", &labels).map(|(_, pod)| pod);
+        let pods =
+            pods.filter(|pod| !pod.is_finished() && pod.identity.controller().is_none_or(|by| &*by.kind != "Node"));
+        pods.filter_map(|pod| pod.node.as_deref().map(String::from)).collect()
+    }
+
+    /// Whether the driver has left the work of its sidecars to us.
+    pub fn serves(&self, driver: &str) -> bool {
+        !self.trusted_nodes(driver).is_empty()
+    }
+
+    /// Those that may be asked, whether they answer or not.
+    pub fn nodes(&self, driver: &str, near: Near<'_>) -> Vec<String> {
+        let is_near = |node: &String| match near {
+            Near::Anywhere => true,
+            Near::Node(name) => name == node,
+            Near::Volume(volume) => {
+                reach(volume).is_none_or(|terms| terms.iter().any(|term| term.matches(node, &self.labels(node))))
+            }
+        };
+        // Where each node has the driver, one that is away is waited for: another would say of a volume it never had that it is deleted.
+        let labels = Texts::from([(LABEL.into(), driver.into())]);
+        let mut owners =
+            self.view.pods_labelled("kube-system", &labels).filter_map(|(_, pod)| pod.identity.controller());
+        let waits = matches!(near, Near::Volume(_)) && owners.any(|by| &*by.kind == "DaemonSet");
+        let (near, far): (Vec<_>, Vec<_>) = self.trusted_nodes(driver).into_iter().partition(is_near);
+        if near.is_empty() && !waits { far } else { near }
+    }
+
+    pub fn call(&self, driver: &str, near: Near<'_>, secret: Option<Key>, request: Request) -> Call {
+        let mut nodes = self.nodes(driver, near);
+        nodes.retain(|node| self.liveness.lost_since(node).is_none() && self.entry(node, driver).is_some());
+        Call { driver: driver.into(), nodes, secret, request }
+    }
+
+    pub fn labels(&self, node: &str) -> Texts {
+        self.view.nodes.get(&Key::new("", node)).and_then(|node| node.metadata.labels.clone()).unwrap_or_default()
+    }
+
+    /// What a node's CSINode says of a driver.
+    pub fn entry(&self, node: &str, driver: &str) -> Option<&'a Value> {
+        let object = &self.view.csi_nodes.get(&Key::new("", node))?.json;
+        meta::list_at(object, &["spec", "drivers"]).iter().find(|one| one["name"] == driver)
+    }
+
+    pub fn claim_identity(&self, key: &Key) -> Option<&'a Arc<Identity>> {
+        self.view.identity_at(&Resource::new("", "v1", "persistentvolumeclaims"), key)
+    }
+
+    /// A volume of a driver, by its name.
+    pub fn volume(&self, name: &str) -> Option<Volume<'a>> {
+        let key = Key::new("", name);
+        let object = self.view.persistent_volumes.get(&key)?;
+        let driven = Driven::of(object)?;
+        let identity = self.view.identity_at(&Resource::new("", "v1", "persistentvolumes"), &key)?;
+        Some(Volume { identity, object, driven })
+    }
+
+    /// The same, by the claim that is bound to it.
+    pub fn volume_of(&self, claim: &Key) -> Option<Volume<'a>> {
+        self.volume(self.view.volume_of(claim)?.metadata.name.as_deref()?)
+    }
+
+    pub fn volumes(&self) -> impl Iterator<Item = Volume<'a>> {
+        self.view.persistent_volumes.values().filter_map(|object| self.volume(Driven::of(object)?.name))
+    }
+}
+
+#[derive(Clone, Copy)]
+pub struct Volume<'a> {
+    pub identity: &'a Arc<Identity>,
+    pub object: &'a PersistentVolume,
+    pub driven: Driven<'a>,
+}
+
+impl<'a> Volume<'a> {
+    pub fn driver(self) -> &'a str {
+        &self.driven.source.driver
+    }
+
+    pub fn handle(self) -> String {
+        self.driven.source.volume_handle.clone()
+    }
+}

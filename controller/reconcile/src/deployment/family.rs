@@ -1,0 +1,59 @@
+//! A Deployment with its ReplicaSets, and the annotations that relate them.
+
+use crate::action::{Action, EventNote};
+use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet};
+use skiff_view::{Key, Resource};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+pub const REVISION: &str = "deployment.kubernetes.io/revision";
+
+pub const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
+
+pub const MAX: &str = "deployment.kubernetes.io/max-replicas";
+
+pub fn resource() -> Resource {
+    Resource::new("apps", "v1", "deployments")
+}
+
+/// A Deployment with its ReplicaSets, the one for its template apart from the others.
+pub(crate) struct Family<'a> {
+    pub deployment: &'a Deployment,
+    pub spec: &'a DeploymentSpec,
+    pub new: Option<Arc<ReplicaSet>>,
+    /// Oldest first.
+    pub old: Vec<Arc<ReplicaSet>>,
+    /// Names of the namespace's sets that are somebody else's.
+    pub taken: BTreeSet<String>,
+    /// The revision that the Deployment should show: that of its newest ReplicaSet.
+    pub shown: Option<i64>,
+}
+
+impl Family<'_> {
+    pub fn wanted(&self) -> i32 {
+        self.spec.replicas.unwrap_or(1)
+    }
+    pub fn all(&self) -> impl Iterator<Item = &Arc<ReplicaSet>> {
+        self.old.iter().chain(self.new.iter())
+    }
+    pub fn is_recreate(&self) -> bool {
+        self.spec.strategy.as_ref().and_then(|s| s.type_.as_deref()) == Some("Recreate")
+    }
+}
+
+pub(crate) fn replicas(set: &ReplicaSet) -> i32 {
+    set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1)
+}
+
+pub(crate) fn event(deployment: &Deployment, reason: &'static str, message: String) -> Action {
+    let meta = &deployment.metadata;
+    Action::Event(EventNote {
+        resource: resource(),
+        kind: "Deployment".into(),
+        key: Key::new(meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default()),
+        uid: meta.uid.clone().unwrap_or_default(),
+        warning: false,
+        reason,
+        message,
+    })
+}

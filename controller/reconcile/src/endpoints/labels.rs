@@ -1,0 +1,48 @@
+//! Labels and annotations of EndpointSlices and Endpoints, and the actions that both controllers use.
+
+use crate::action::Action;
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use skiff_view::{Key, Resource};
+
+pub(super) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+
+pub(super) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
+
+pub(super) const MANAGER: &str = "endpointslice-controller.k8s.io";
+
+pub(super) const HEADLESS: &str = "service.kubernetes.io/headless";
+
+pub(super) const LEGACY_MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
+
+/// When what led to the last change happened: those who measure how long rules take to follow read it.
+pub(super) const TRIGGER: &str = "endpoints.kubernetes.io/last-change-trigger-time";
+
+pub(super) fn slices() -> Resource {
+    Resource::new("discovery.k8s.io", "v1", "endpointslices")
+}
+
+pub(super) fn legacy() -> Resource {
+    Resource::new("", "v1", "endpoints")
+}
+
+pub(super) fn delete(resource: Resource, meta: &ObjectMeta) -> Action {
+    Action::Delete {
+        resource,
+        key: Key::new(meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default()),
+        uid: meta.uid.clone().unwrap_or_default(),
+        resource_version: None,
+        propagation: None,
+        grace_seconds: None,
+    }
+}
+
+/// When the earliest of the changes that are written now happened; with none known, the annotation goes.
+pub(super) fn set_trigger(meta: &mut ObjectMeta, at: Option<Timestamp>) {
+    let mut annotations = meta.annotations.take().unwrap_or_default();
+    match at {
+        Some(at) => annotations.insert(TRIGGER.into(), skiff_api::meta::format_time(at)),
+        None => annotations.remove(TRIGGER),
+    };
+    meta.annotations = Some(annotations).filter(|a| !a.is_empty());
+}

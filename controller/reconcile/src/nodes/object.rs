@@ -1,0 +1,30 @@
+//! Well-known keys and accessors of Node objects, shared by the node controllers.
+
+use crate::action::{Action, EventNote};
+use k8s_openapi::api::core::v1::Node;
+use skiff_view::{Key, Resource};
+
+pub(super) const NOT_READY: &str = "node.kubernetes.io/not-ready";
+
+pub fn resource() -> Resource {
+    Resource::new("", "v1", "nodes")
+}
+
+pub(super) const TTL: &str = "node.alpha.kubernetes.io/ttl";
+
+pub(super) fn name(node: &Node) -> &str {
+    node.metadata.name.as_deref().unwrap_or_default()
+}
+
+pub(super) fn event(node: &Node, warning: bool, reason: &'static str, message: String) -> Action {
+    let uid = node.metadata.uid.clone().unwrap_or_default();
+    Action::Event(EventNote {
+        resource: resource(),
+        kind: "Node".into(),
+        key: Key::new("", name(node)),
+        uid,
+        warning,
+        reason,
+        message,
+    })
+}

@@ -1,0 +1,35 @@
+//! Well-known keys, resources and events of PersistentVolumes and PVCs.
+
+use crate::action::EventNote;
+use skiff_view::{Identity, Key, Resource};
+
+/// On a volume: who made it, and ends it.
+pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+
+pub(super) fn claims() -> Resource {
+    Resource::new("", "v1", "persistentvolumeclaims")
+}
+
+pub(super) fn volumes() -> Resource {
+    Resource::new("", "v1", "persistentvolumes")
+}
+
+/// News about a claim or a volume.
+pub(super) fn note(
+    object: &Identity,
+    kind: &'static str,
+    warning: bool,
+    reason: &'static str,
+    message: String,
+) -> EventNote {
+    let Identity { resource, key, uid, .. } = object;
+    EventNote {
+        resource: Resource::clone(resource),
+        kind: kind.into(),
+        key: Key::clone(key),
+        uid: uid.clone(),
+        warning,
+        reason,
+        message,
+    }
+}

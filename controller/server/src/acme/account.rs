@@ -1,0 +1,73 @@
+//! The cluster's account with an authority: made once, and kept in a Secret for whichever server leads.
+
+use super::retry_after::RetryAfter;
+use super::secrets;
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http_body_util::{BodyExt as _, Limited};
+use instant_acme::{Account, BodyWrapper, BytesResponse, Error, HttpClient, NewAccount};
+use sha2::{Digest as _, Sha256};
+use skiff_apiserver::Client;
+use skiff_view::Key;
+use std::time::Duration;
+
+pub const SYSTEM: &str = "kube-system";
+/// The ConfigMap that names the authority.
+pub const CONFIG: &str = "skiff-acme";
+const ACCOUNTS: &str = "skiff-acme-accounts";
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+
+struct Https(reqwest::Client, RetryAfter);
+
+impl HttpClient for Https {
+    fn request(&self, request: http::Request<BodyWrapper<Bytes>>) -> BoxFuture<'static, Result<BytesResponse, Error>> {
+        let (head, body) = request.into_parts();
+        let request = self.0.request(head.method, head.uri.to_string()).headers(head.headers);
+        let retry_after = self.1.clone();
+        Box::pin(async move {
+            let Ok(body) = body.collect().await;
+            let response = request.body(body.to_bytes()).send().await.map_err(|error| Error::Other(error.into()))?;
+            retry_after.record(response.status(), response.headers(), jiff::Timestamp::now());
+            Ok(http::Response::from(response).map(|body| Limited::new(body, ANSWER_BYTES_MAX)).into())
+        })
+    }
+}
+
+/// Without `authorities` it trusts those of this machine.
+fn https(authorities: &str, retry_after: &RetryAfter) -> reqwest::Result<Https> {
+    let mut builder = reqwest::Client::builder().https_only(true).timeout(Duration::from_secs(30));
+    if !authorities.is_empty() {
+        builder = builder.tls_certs_only(reqwest::Certificate::from_pem_bundle(authorities.as_bytes())?);
+    }
+    builder.build().map(|client| Https(client, retry_after.clone()))
+}
+
+pub async fn open(client: &Client, retry_after: &RetryAfter) -> anyhow::Result<Account> {
+    let config = client.find(&*secrets::kind("configmaps")?, SYSTEM, CONFIG).await?.unwrap_or_default();
+    let said = |name: &str| config["data"][name].as_str().unwrap_or_default().trim();
+    let (directory, email) = (said("directory"), said("email"));
+    ensure!(
+        directory.starts_with("https://") && directory.parse::<http::Uri>().is_ok() && said("agree-to-terms") == "true",
+        "no authority is named; the ConfigMap {SYSTEM}/{CONFIG} needs directory=https://... and agree-to-terms=true"
+    );
+    let builder = Account::builder_with_http(Box::new(
+        https(said("ca.crt"), retry_after).context("reading whom to trust (ca.crt)")?,
+    ));
+    // One for each authority and address: who tries another and comes back has the old one again.
+    let name: String = hex::encode(&Sha256::digest(format!("{directory} {email}"))[..8]);
+    let key = Key::new(SYSTEM, ACCOUNTS);
+    if let Some(kept) = secrets::read(client, &key).await?.and_then(|secret| secrets::entry(&secret, &name)) {
+        // The reader's own words could quote the key, and tenants read these.
+        let kept =
+            serde_json::from_slice(&kept).ok().with_context(|| format!("the Secret {key} is damaged; delete it"))?;
+        return builder.from_credentials(kept).await.with_context(|| format!("asking {directory}"));
+    }
+    let contact = format!("mailto:{email}");
+    let contact = (!email.is_empty()).then_some(contact.as_str());
+    let new = NewAccount { contact: contact.as_slice(), terms_of_service_agreed: true, only_return_existing: false };
+    let made = builder.create(&new, directory.into(), None).await;
+    let (account, credentials) = made.with_context(|| format!("making an account with {directory}"))?;
+    secrets::write(client, &key, "Opaque", &[(&name, &serde_json::to_string(&credentials)?)]).await?;
+    Ok(account)
+}

@@ -1,0 +1,359 @@
+//! ResourceQuota: what an object uses of its namespace's share, and whether there is room.
+//!
+//! Source: Kubernetes documentation, "Resource Quotas".
+
+use super::limits::pod_total;
+use crate::kinds::Kind;
+pub use crate::kinds::Usage;
+use crate::meta;
+use crate::quantity::{Format, Quantity};
+use crate::strategy::qos_class;
+use serde_json::{Map, Value, json};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+skiff_types::message_error! {
+    /// A write that a ResourceQuota does not allow.
+    QuotaExceeded
+}
+
+/// What every container must say once a quota limits it.
+const COMPUTE: [&str; 6] = ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
+
+fn one() -> Quantity {
+    Quantity::from_units(1, Format::Decimal)
+}
+
+/// What an object uses: itself, and what its kind says.
+pub fn usage(kind: &Kind, object: &Value) -> Usage {
+    let mut used = Usage::from([(format!("count/{}", kind.qualified_resource()), one())]);
+    kind.rules.usage(object, &mut used);
+    used
+}
+
+/// Counts the object under a name.
+pub(crate) fn count(used: &mut Usage, name: &str) {
+    used.insert(name.into(), one());
+}
+
+/// A pod as its node holds room for it: while a resize is not done, the larger of what it has and what it asks for counts, and what its node can never give
+/// does not (Kubernetes documentation, "Resize CPU and Memory Resources assigned to Containers").
+fn as_held(pod: &Value) -> Cow<'_, Value> {
+    let infeasible = meta::list_at(pod, &["status", "conditions"]).iter().any(|condition| {
+        meta::str_at(condition, &["type"]) == "PodResizePending" && meta::str_at(condition, &["reason"]) == "Infeasible"
+    });
+    let mut held = Cow::Borrowed(pod);
+    for (list, statuses) in [("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")] {
+        for (i, container) in meta::list_at(pod, &["spec", list]).iter().enumerate() {
+            let name = meta::str_at(container, &["name"]);
+            let mut all = meta::list_at(pod, &["status", statuses]).iter();
+            let Some(status) = all.find(|status| meta::str_at(status, &["name"]) == name) else { continue };
+            for (key, place) in [("requests", &["allocatedResources"][..]), ("limits", &["resources", "limits"])] {
+                for (resource, has) in meta::map_at(status, place).into_iter().flatten() {
+                    let asked = meta::at(container, &["resources", key, resource]).filter(|asked| *asked != has);
+                    let amounts = asked.and_then(Quantity::from_value).zip(Quantity::from_value(has));
+                    if amounts.is_some_and(|(asked, has)| infeasible || has > asked) {
+                        held.to_mut()["spec"][list][i]["resources"][key][resource] = has.clone();
+                    }
+                }
+            }
+        }
+    }
+    held
+}
+
+pub(crate) fn pod_usage(pod: &Value, used: &mut Usage) {
+    let pod = &*as_held(pod);
+    for (name, amount) in pod_total(pod, "requests") {
+        if matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage") {
+            used.insert(name.clone(), amount);
+        }
+        used.insert(format!("requests.{name}"), amount);
+    }
+    for (name, amount) in pod_total(pod, "limits") {
+        if matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage") {
+            used.insert(format!("limits.{name}"), amount);
+        }
+    }
+}
+
+pub(crate) fn service_usage(service: &Value, used: &mut Usage) {
+    let kind = meta::str_at(service, &["spec", "type"]);
+    let ports = meta::list_at(service, &["spec", "ports"]).len() as i64;
+    let allocated = meta::at(service, &["spec", "allocateLoadBalancerNodePorts"]) != Some(&json!(false));
+    if kind == "NodePort" || kind == "LoadBalancer" && allocated {
+        used.insert("services.nodeports".into(), Quantity::from_units(ports, Format::Decimal));
+    }
+    if kind == "LoadBalancer" {
+        used.insert("services.loadbalancers".into(), one());
+    }
+}
+
+pub(crate) fn claim_usage(claim: &Value, used: &mut Usage) {
+    let storage = meta::at(claim, &["spec", "resources", "requests", "storage"]).and_then(Quantity::from_value);
+    if let Some(storage) = &storage {
+        used.insert("requests.storage".into(), *storage);
+    }
+    let class = meta::str_at(claim, &["spec", "storageClassName"]);
+    if !class.is_empty() {
+        let of_class = |what: &str| format!("{class}.storageclass.storage.k8s.io/{what}");
+        used.insert(of_class("persistentvolumeclaims"), one());
+        if let Some(storage) = storage {
+            used.insert(of_class("requests.storage"), storage);
+        }
+    }
+}
+
+/// Whether a quota's scopes take this object in. Of the built-in kinds only pods and claims have scopes.
+pub fn in_scope(quota: &Value, kind: &Kind, object: &Value) -> bool {
+    let scopes = meta::list_at(quota, &["spec", "scopes"]).iter().filter_map(Value::as_str);
+    let plain = scopes.map(|scope| (scope, "Exists", &[][..]));
+    let selected = meta::list_at(quota, &["spec", "scopeSelector", "matchExpressions"])
+        .iter()
+        .map(|e| (meta::str_at(e, &["scopeName"]), meta::str_at(e, &["operator"]), meta::list_at(e, &["values"])));
+    plain.chain(selected).all(|(scope, operator, values)| kind.rules.is_in_scope(object, scope, operator, values))
+}
+
+pub(crate) fn pod_in_scope(pod: &Value, scope: &str, operator: &str, values: &[Value]) -> bool {
+    let is_set = |path: &[&str]| meta::at(pod, path).is_some_and(|v| !v.is_null());
+    match scope {
+        "Terminating" => is_set(&["spec", "activeDeadlineSeconds"]),
+        "NotTerminating" => !is_set(&["spec", "activeDeadlineSeconds"]),
+        "BestEffort" => qos_class(pod) == "BestEffort",
+        "NotBestEffort" => qos_class(pod) != "BestEffort",
+        "PriorityClass" => is_of_class(&[meta::str_at(pod, &["spec", "priorityClassName"])], operator, values),
+        "CrossNamespacePodAffinity" => crosses_namespaces(meta::at(pod, &["spec", "affinity"])),
+        _ => false,
+    }
+}
+
+/// A claim is in the scope of each class that it has, or is on its way to.
+pub(crate) fn claim_in_scope(claim: &Value, scope: &str, operator: &str, values: &[Value]) -> bool {
+    let classes = [
+        &["spec", "volumeAttributesClassName"][..],
+        &["status", "currentVolumeAttributesClassName"],
+        &["status", "modifyVolumeStatus", "targetVolumeAttributesClassName"],
+    ];
+    let classes = classes.map(|path| meta::str_at(claim, path));
+    scope == "VolumeAttributesClass" && is_of_class(&classes, operator, values)
+}
+
+/// Whether one of these classes (empty: none) is meant.
+fn is_of_class(classes: &[&str], operator: &str, values: &[Value]) -> bool {
+    let listed = |class: &&str| values.iter().any(|value| value == class);
+    let mut some = classes.iter().filter(|class| !class.is_empty());
+    match operator {
+        "In" => some.any(listed),
+        "NotIn" => some.any(|class| !listed(class)),
+        "DoesNotExist" => some.next().is_none(),
+        _ => some.next().is_some(),
+    }
+}
+
+/// Whether a pod's affinity looks at pods of other namespaces.
+fn crosses_namespaces(affinity: Option<&Value>) -> bool {
+    match affinity {
+        Some(Value::Object(map)) => map.iter().any(|(key, value)| {
+            key == "namespaceSelector" && !value.is_null()
+                || key == "namespaces" && value.as_array().is_some_and(|l| !l.is_empty())
+                || crosses_namespaces(Some(value))
+        }),
+        Some(Value::Array(list)) => list.iter().any(|value| crosses_namespaces(Some(value))),
+        _ => false,
+    }
+}
+
+fn amounts(quota: &Value, path: &[&str]) -> Usage {
+    let map = meta::map_at(quota, path).into_iter().flat_map(Map::iter);
+    map.filter_map(|(name, value)| Some((name.clone(), Quantity::from_value(value)?))).collect()
+}
+
+fn shown(amounts: &Usage, names: &[&String]) -> String {
+    let parts =
+        names.iter().map(|name| format!("{name}={}", amounts.get(*name).map(Quantity::to_string).unwrap_or_default()));
+    parts.collect::<Vec<_>>().join(",")
+}
+
+/// Judges a write that turns `old` (None for a create) into `new` by one quota. Gives what is used after it where that
+/// changes; an error says why there is no room. A quota whose use nobody has counted yet limits nothing.
+pub fn charge(quota: &Value, kind: &Kind, new: &Value, old: Option<&Value>) -> Result<Option<Value>, QuotaExceeded> {
+    let hard = amounts(quota, &["status", "hard"]);
+    let mut delta = usage(kind, new);
+    let concerned: Vec<String> = delta.keys().filter(|name| hard.contains_key(*name)).cloned().collect();
+    let compute = kind.rules.runs_containers() && COMPUTE.iter().any(|name| hard.contains_key(*name));
+    if concerned.is_empty() && !compute || !in_scope(quota, kind, new) {
+        return Ok(None);
+    }
+    let name = meta::name(quota);
+    if kind.rules.runs_containers() && old.is_none() {
+        let missing = unsaid(&hard, new);
+        if !missing.is_empty() {
+            return Err(format!("failed quota: {name}: must specify {}", missing.join("; ")).into());
+        }
+    }
+    let used = amounts(quota, &["status", "used"]);
+    let unknown: Vec<&str> = concerned.iter().filter(|n| !used.contains_key(*n)).map(String::as_str).collect();
+    if !unknown.is_empty() {
+        return Err(format!("status unknown for quota: {name}, resources: {}", unknown.join(",")).into());
+    }
+    // An object that enters the quota's scope counts in full.
+    let counted = old.filter(|old| in_scope(quota, kind, old));
+    for (resource, before) in counted.map(|old| usage(kind, old)).unwrap_or_default() {
+        if let Some(now) = delta.remove(&resource) {
+            delta.insert(resource, now - before);
+        }
+    }
+    delta.retain(|name, amount| hard.contains_key(name) && amount.sign() == std::cmp::Ordering::Greater);
+    let mut after = used.clone();
+    for (name, amount) in &delta {
+        if let Some(old) = used.get(name) {
+            after.insert(name.clone(), *old + *amount);
+        }
+    }
+    let exceeded: Vec<&String> =
+        delta.keys().filter(|n| after.get(*n).zip(hard.get(*n)).is_some_and(|(a, h)| a > h)).collect();
+    if !exceeded.is_empty() {
+        return Err(format!(
+            "exceeded quota: {name}, requested: {}, used: {}, limited: {}",
+            shown(&delta, &exceeded),
+            shown(&used, &exceeded),
+            shown(&hard, &exceeded)
+        )
+        .into());
+    }
+    if delta.is_empty() {
+        return Ok(None);
+    }
+    let mut charged = quota.clone();
+    charged["status"]["used"] = as_value(&after);
+    Ok(Some(charged))
+}
+
+pub fn as_value(amounts: &Usage) -> Value {
+    Value::Object(amounts.iter().map(|(name, amount)| (name.clone(), amount.to_string().into())).collect())
+}
+
+/// Which containers leave open what the quota limits: `requests.cpu for: a,b`.
+fn unsaid(hard: &Usage, pod: &Value) -> Vec<String> {
+    let mut missing: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    for list in ["containers", "initContainers"] {
+        for container in meta::list_at(pod, &["spec", list]) {
+            for name in COMPUTE.iter().filter(|name| hard.contains_key(**name)) {
+                let path = match name.split_once('.') {
+                    Some((holder, resource)) => ["resources", holder, resource],
+                    None => ["resources", "requests", name],
+                };
+                if meta::at(container, &path).is_none() {
+                    missing.entry(name).or_default().insert(meta::str_at(container, &["name"]).to_string());
+                }
+            }
+        }
+    }
+    missing
+        .iter()
+        .map(|(name, of)| format!("{name} for: {}", of.iter().cloned().collect::<Vec<_>>().join(",")))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kinds;
+
+    fn quota(hard: Value, used: Value) -> Value {
+        json!({"metadata": {"name": "q"}, "spec": {"hard": hard}, "status": {"hard": hard, "used": used}})
+    }
+
+    fn check(quota: &Value, resource: &str, object: Value, expect: Result<Option<Value>, &str>) {
+        let kind = kinds::by_resource("", "v1", resource).expect(resource);
+        let after = charge(quota, &kind, &object, None).map(|q| q.map(|q| q["status"]["used"].clone()));
+        assert_eq!(after.map_err(String::from), expect.map_err(String::from));
+    }
+
+    #[test]
+    fn an_update_into_a_scope_is_charged_in_full() {
+        let mut full = quota(json!({"pods": "1"}), json!({"pods": "1"}));
+        full["spec"]["scopes"] = json!(["Terminating"]);
+        let pods = kinds::by_resource("", "v1", "pods").expect("pods");
+        let (old, new) = (json!({"spec": {}}), json!({"spec": {"activeDeadlineSeconds": 5}}));
+        assert!(charge(&full, &pods, &new, Some(&old)).is_err_and(|why| why.0.starts_with("exceeded quota")));
+        assert_eq!(charge(&full, &pods, &new, Some(&new)), Ok(None));
+    }
+
+    #[test]
+    fn pods_are_in_the_scopes_that_describe_them() {
+        let check = |spec: Value, expect: &[&str]| {
+            let all = [
+                "Terminating",
+                "NotTerminating",
+                "BestEffort",
+                "NotBestEffort",
+                "PriorityClass",
+                "CrossNamespacePodAffinity",
+            ];
+            let found = all.into_iter().filter(|scope| pod_in_scope(&json!({"spec": spec}), scope, "Exists", &[]));
+            assert_eq!(found.collect::<Vec<_>>(), expect, "{spec}");
+        };
+        let near = |term: Value| json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
+        check(json!({"activeDeadlineSeconds": 5}), &["Terminating", "BestEffort"]);
+        check(json!({"containers": [{"resources": {"requests": {"cpu": "1"}}}]}), &["NotTerminating", "NotBestEffort"]);
+        check(json!({"priorityClassName": "high"}), &["NotTerminating", "BestEffort", "PriorityClass"]);
+        check(near(json!({"topologyKey": "k"})), &["NotTerminating", "BestEffort"]);
+        check(near(json!({"namespaces": ["other"]})), &["NotTerminating", "BestEffort", "CrossNamespacePodAffinity"]);
+    }
+
+    #[test]
+    fn claims_are_in_the_scope_of_their_classes() {
+        let claim = |spec: &str, current: &str| json!({"spec": {"volumeAttributesClassName": spec}, "status": {"currentVolumeAttributesClassName": current}});
+        let check = |claim: &Value, operator: &str, values: &[&str], expect: bool| {
+            let values: Vec<Value> = values.iter().map(|value| json!(value)).collect();
+            let found = claim_in_scope(claim, "VolumeAttributesClass", operator, &values);
+            assert_eq!(found, expect, "{claim} {operator} {values:?}");
+        };
+        for (one, other) in [("gold", "gold"), ("gold", ""), ("silver", "gold")] {
+            check(&claim(one, other), "In", &["gold"], true);
+        }
+        check(&claim("silver", ""), "In", &["gold"], false);
+        check(&claim("silver", ""), "NotIn", &["gold"], true);
+        check(&claim("", ""), "NotIn", &["gold"], false);
+        check(&claim("", ""), "DoesNotExist", &[], true);
+        check(&claim("silver", ""), "Exists", &[], true);
+        assert!(!claim_in_scope(&claim("gold", ""), "BestEffort", "Exists", &[]));
+    }
+
+    #[test]
+    fn a_resize_that_is_not_done_counts_as_the_larger() {
+        let check = |asked: &str, has: &str, reason: &str, expect: &str| {
+            let pod = json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": asked}}}]}, "status": {
+                "conditions": [{"type": "PodResizePending", "status": "True", "reason": reason}],
+                "containerStatuses": [{"name": "c", "allocatedResources": {"cpu": has}}]}});
+            let mut used = Usage::new();
+            pod_usage(&pod, &mut used);
+            assert_eq!(used["requests.cpu"].to_string(), expect, "{asked} {has} {reason}");
+        };
+        check("2", "1", "", "2");
+        check("1", "2", "", "2");
+        check("2", "1", "Deferred", "2");
+        check("9", "1", "Infeasible", "1");
+    }
+
+    #[test]
+    fn room_is_counted() {
+        let one = quota(json!({"secrets": "1"}), json!({"secrets": "0"}));
+        check(&one, "secrets", json!({}), Ok(Some(json!({"secrets": "1"}))));
+        check(&one, "configmaps", json!({}), Ok(None));
+        let full = quota(json!({"secrets": "1"}), json!({"secrets": "1"}));
+        check(
+            &full,
+            "secrets",
+            json!({}),
+            Err("exceeded quota: q, requested: secrets=1, used: secrets=1, limited: secrets=1"),
+        );
+        let cpu = quota(json!({"requests.cpu": "1"}), json!({"requests.cpu": "0"}));
+        let pod = |resources: Value| json!({"spec": {"containers": [{"name": "c", "resources": resources}]}});
+        check(&cpu, "pods", pod(json!({})), Err("failed quota: q: must specify requests.cpu for: c"));
+        check(&cpu, "pods", pod(json!({"requests": {"cpu": "250m"}})), Ok(Some(json!({"requests.cpu": "250m"}))));
+        let uncounted = json!({"metadata": {"name": "q"}, "spec": {"hard": {"secrets": "0"}}, "status": {}});
+        check(&uncounted, "secrets", json!({}), Ok(None));
+    }
+}

@@ -1,0 +1,302 @@
+//! An `AdmissionReview`: how a webhook is asked about a write, and what its answer means.
+//!
+//! Source: Kubernetes API reference, `AdmissionReview`; documentation, "Dynamic Admission Control", "Webhook request and response".
+
+use crate::kinds::{Kind, api_version};
+use crate::status::Status;
+use crate::webhook::check_review;
+use crate::{base64, meta};
+use serde_json::{Map, Value, json};
+
+skiff_types::message_error! {
+    /// A webhook's response that is not a valid AdmissionReview.
+    InvalidReview
+}
+
+const GROUP: &str = "admission.k8s.io";
+
+/// A write as a webhook is told of it. Null stands for objects that there are not.
+#[derive(Clone, Copy, Debug)]
+pub struct Question<'a> {
+    pub uid: &'a str,
+    /// The kind in whose form the objects are.
+    pub shown_as: &'a Kind,
+    /// The kind that the client wrote by.
+    pub kind: &'a Kind,
+    pub subresource: &'a str,
+    pub name: &'a str,
+    pub namespace: &'a str,
+    /// `CREATE`, `UPDATE`, `DELETE` or `CONNECT`.
+    pub operation: &'a str,
+    pub user: &'a Value,
+    pub object: &'a Value,
+    pub old_object: &'a Value,
+    pub is_dry_run: bool,
+    /// The options of the operation, such as `CreateOptions`.
+    pub options: &'a Value,
+}
+
+impl Question<'_> {
+    /// The review that is sent, in a version of its group.
+    pub fn review(&self, version: &str) -> Value {
+        json!({"kind": "AdmissionReview", "apiVersion": api_version(GROUP, version), "request": self.request()})
+    }
+
+    /// The request, which expressions see, too. What is empty is left out, so that they can ask whether it is there.
+    pub fn request(&self) -> Value {
+        let resource = |kind: &Kind| json!({"group": kind.group, "version": kind.version, "resource": kind.plural});
+        let mut request = json!({
+            "uid": self.uid,
+            "kind": spoken(self.shown_as, self.subresource),
+            "resource": resource(self.shown_as),
+            "subResource": self.subresource,
+            "requestKind": spoken(self.kind, self.subresource),
+            "requestResource": resource(self.kind),
+            "requestSubResource": self.subresource,
+            "name": self.name,
+            "namespace": self.namespace,
+            "operation": self.operation,
+            "userInfo": self.user,
+            "object": self.object,
+            "oldObject": self.old_object,
+            "dryRun": self.is_dry_run,
+            "options": self.options,
+        });
+        if let Some(request) = request.as_object_mut() {
+            request.retain(|_, value| *value != "");
+        }
+        request
+    }
+}
+
+/// The kind that a path speaks: that of its subresource, which may be another than the object's.
+fn spoken(kind: &Kind, subresource: &str) -> Value {
+    let named = |group: &str, version: &str, kind: &str| json!({"group": group, "version": version, "kind": kind});
+    match kind.subresource(subresource) {
+        Some(sub) if !sub.version.is_empty() => named(&sub.group, &sub.version, &sub.kind),
+        Some(sub) => named(&kind.group, &kind.version, &sub.kind),
+        None => named(&kind.group, &kind.version, &kind.kind),
+    }
+}
+
+/// What a webhook says.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Answer {
+    /// The refusal, as the client is to see it.
+    pub verdict: Result<(), Status>,
+    /// A JSON patch; None to leave the object as it is.
+    pub patch: Option<Vec<u8>>,
+    pub warnings: Vec<String>,
+    /// For the audit, as `WEBHOOK/KEY` and value.
+    pub annotations: Vec<(String, String)>,
+}
+
+/// Who answers to what.
+#[derive(Clone, Copy, Debug)]
+pub struct Asked<'a> {
+    pub webhook: &'a str,
+    pub uid: &'a str,
+    pub version: &'a str,
+    /// Whether it may change the object.
+    pub mutates: bool,
+}
+
+impl Asked<'_> {
+    /// Reads the answer.
+    ///
+    /// # Errors
+    /// It is none: why, in upstream's words.
+    pub fn read(&self, body: &[u8]) -> Result<Answer, InvalidReview> {
+        let review: Value = serde_json::from_slice(body).map_err(|why| format!("failed to call webhook: {why}"))?;
+        Ok(self.answer(&review).map_err(|why| format!("received invalid webhook response: {why}"))?)
+    }
+
+    fn answer(&self, review: &Value) -> Result<Answer, String> {
+        let response = review.get("response").filter(|response| response.is_object());
+        let response = response.ok_or("webhook response was absent")?;
+        let text = |key: &str| meta::str_at(response, &[key]);
+        // The older version never bound its speakers to this.
+        if self.version == "v1" {
+            if text("uid") != self.uid {
+                return Err(format!("expected response.uid={:?}, got {:?}", self.uid, text("uid")));
+            }
+            check_review(review, &api_version(GROUP, "v1"), "AdmissionReview")?;
+        }
+        let list = |key: &str| meta::list_at(response, &[key]).iter().filter_map(Value::as_str).map(String::from);
+        let annotations = meta::map_at(response, &["auditAnnotations"]).into_iter().flatten();
+        let annotations = annotations.filter_map(|(key, value)| Some((key, value.as_str()?.to_owned())));
+        Ok(Answer {
+            verdict: match meta::bool_at(response, &["allowed"]) {
+                true => Ok(()),
+                false => Err(denied(self.webhook, response.get("status").unwrap_or(&Value::Null))),
+            },
+            patch: self.patch(response)?,
+            warnings: list("warnings").collect(),
+            annotations: annotations.map(|(key, value)| (format!("{}/{key}", self.webhook), value)).collect(),
+        })
+    }
+
+    fn patch(&self, response: &Value) -> Result<Option<Vec<u8>>, String> {
+        let patch = meta::str_at(response, &["patch"]);
+        let kind = response.get("patchType").filter(|kind| !kind.is_null());
+        match (self.mutates, self.version, patch.is_empty(), kind) {
+            (_, _, true, None) | (_, "v1beta1", true, _) | (false, "v1beta1", ..) => return Ok(None),
+            (false, _, false, _) => return Err("validating webhook may not return response.patch".into()),
+            (false, _, true, _) => return Err("validating webhook may not return response.patchType".into()),
+            (true, "v1", false, None) => {
+                return Err("webhook returned response.patch but not response.patchType".into());
+            }
+            (true, _, true, _) => return Err("webhook returned response.patchType but not response.patch".into()),
+            (true, "v1", false, Some(kind)) if kind != "JSONPatch" => {
+                return Err(format!("unsupported patch type {kind}"));
+            }
+            _ => {}
+        }
+        base64::decode(patch).map(Some).ok_or_else(|| "response.patch is not base64".into())
+    }
+}
+
+/// The refusal of a webhook: its own status, made into a failure that names who refused.
+fn denied(webhook: &str, said: &Value) -> Status {
+    let text = |key: &str| meta::str_at(said, &[key]);
+    let denied = format!("admission webhook {webhook:?} denied the request");
+    let message = match (text("message"), text("reason")) {
+        ("", "") => format!("{denied} without explanation"),
+        ("", why) | (why, _) => format!("{denied}: {why}"),
+    };
+    let code = meta::i64_at(said, &["code"]).and_then(|code| u16::try_from(code).ok());
+    // A refusal is never told as a success.
+    let code = code.filter(|code| (400..600).contains(code)).unwrap_or(400);
+    let mut status = Status::failure(code, text("reason"), message);
+    status.details = said.get("details").and_then(|details| serde_json::from_value(details.clone()).ok());
+    status.metadata = said.get("metadata").and_then(Value::as_object).cloned().unwrap_or_else(Map::new);
+    status
+}
+
+/// The refusal of a write whose webhook gave no answer.
+pub fn unanswered(webhook: &str, why: &str) -> Status {
+    Status::internal_error(format!("failed calling webhook {webhook:?}: {why}"))
+}
+
+/// The refusal of a write that is only tried, where the webhook would do more.
+pub fn no_dry_run(webhook: &str) -> Status {
+    Status::bad_request(format!("admission webhook {webhook:?} does not support dry run"))
+}
+
+/// The refusal of a patch where there is nothing to change, such as for a deletion.
+pub fn nothing_to_change(webhook: &str) -> Status {
+    let why = "attempted to modify the object, which is not supported for this operation";
+    Status::internal_error(format!("admission webhook {webhook:?} {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kinds;
+
+    #[test]
+    fn a_question_names_what_was_asked_and_what_is_shown() {
+        let kind = kinds::by_resource("apps", "v1", "deployments").expect("a kind");
+        let none = Value::Null;
+        let mut question = Question {
+            uid: "u",
+            shown_as: &kind,
+            kind: &kind,
+            subresource: "",
+            name: "web",
+            namespace: "shop",
+            operation: "CREATE",
+            user: &json!({"username": "ann"}),
+            object: &json!({"kind": "Deployment"}),
+            old_object: &none,
+            is_dry_run: true,
+            options: &none,
+        };
+        let review = question.review("v1");
+        assert_eq!(review["apiVersion"], "admission.k8s.io/v1");
+        let request = review["request"].as_object().expect("a request");
+        assert_eq!(request["kind"], json!({"group": "apps", "version": "v1", "kind": "Deployment"}));
+        assert_eq!(request["resource"], json!({"group": "apps", "version": "v1", "resource": "deployments"}));
+        assert_eq!((&request["oldObject"], &request["dryRun"]), (&Value::Null, &json!(true)));
+        assert!(!request.contains_key("subResource"));
+        question.subresource = "scale";
+        let review = question.review("v1beta1");
+        assert_eq!(review["request"]["kind"], json!({"group": "autoscaling", "version": "v1", "kind": "Scale"}));
+        assert_eq!(
+            (&review["apiVersion"], &review["request"]["subResource"]),
+            (&json!("admission.k8s.io/v1beta1"), &json!("scale"))
+        );
+    }
+
+    fn read(version: &str, mutates: bool, response: Value) -> Result<Answer, String> {
+        let review = json!({"kind": "AdmissionReview", "apiVersion": format!("admission.k8s.io/{version}"), "response": response});
+        Ok(Asked { webhook: "w.x.y", uid: "u", version, mutates }.read(review.to_string().as_bytes())?)
+    }
+
+    #[test]
+    fn what_an_answer_means() {
+        let check = |response: Value, expect: Result<(), (u16, &str)>| {
+            let found = read("v1", false, response.clone()).expect("an answer").verdict;
+            let found = found.as_ref().map_err(|status| (status.code(), status.message.as_str()));
+            assert_eq!(found.copied(), expect, "{response}");
+        };
+        let no = |status: Value| json!({"uid": "u", "allowed": false, "status": status});
+        check(json!({"uid": "u", "allowed": true}), Ok(()));
+        check(no(Value::Null), Err((400, "admission webhook \"w.x.y\" denied the request without explanation")));
+        check(
+            no(json!({"code": 200, "reason": "Why"})),
+            Err((400, "admission webhook \"w.x.y\" denied the request: Why")),
+        );
+        check(
+            no(json!({"code": 403, "message": "no", "reason": "Why"})),
+            Err((403, "admission webhook \"w.x.y\" denied the request: no")),
+        );
+        let more = json!({"uid": "u", "allowed": true, "warnings": ["old"], "auditAnnotations": {"k": "v"}});
+        let answer = read("v1", false, more).expect("an answer");
+        assert_eq!(
+            (answer.warnings, answer.annotations),
+            (vec!["old".to_owned()], vec![("w.x.y/k".into(), "v".into())])
+        );
+    }
+
+    #[test]
+    fn an_answer_that_is_none() {
+        let check = |version: &str, mutates: bool, response: Value, expect: Result<Option<&[u8]>, &str>| {
+            let found = read(version, mutates, response.clone()).map(|answer| answer.patch);
+            let expect = expect.map(|patch| patch.map(<[u8]>::to_vec));
+            assert_eq!(found, expect.map_err(|why| format!("received invalid webhook response: {why}")), "{response}");
+        };
+        let yes = |more: Value| {
+            let mut response = json!({"uid": "u", "allowed": true});
+            more.as_object().into_iter().flatten().for_each(|(key, value)| response[key] = value.clone());
+            response
+        };
+        check("v1", true, Value::Null, Err("webhook response was absent"));
+        check("v1", true, yes(json!({"uid": "x"})), Err("expected response.uid=\"u\", got \"x\""));
+        check("v1beta1", true, yes(json!({"uid": ""})), Ok(None));
+        check("v1", true, yes(json!({"patch": "W10=", "patchType": "JSONPatch"})), Ok(Some(b"[]")));
+        check("v1beta1", true, yes(json!({"patch": "W10="})), Ok(Some(b"[]")));
+        check(
+            "v1",
+            true,
+            yes(json!({"patch": "W10="})),
+            Err("webhook returned response.patch but not response.patchType"),
+        );
+        check(
+            "v1",
+            true,
+            yes(json!({"patchType": "JSONPatch"})),
+            Err("webhook returned response.patchType but not response.patch"),
+        );
+        check("v1", true, yes(json!({"patch": "W10=", "patchType": "Merge"})), Err("unsupported patch type \"Merge\""));
+        check(
+            "v1",
+            false,
+            yes(json!({"patch": "W10=", "patchType": "JSONPatch"})),
+            Err("validating webhook may not return response.patch"),
+        );
+        check("v1", true, yes(json!({"patch": "?", "patchType": "JSONPatch"})), Err("response.patch is not base64"));
+        let garbage = Asked { webhook: "w", uid: "u", version: "v1", mutates: true }.read(b"<html>").unwrap_err();
+        assert!(garbage.0.starts_with("failed to call webhook: "), "{garbage}");
+    }
+}

@@ -1,0 +1,220 @@
+//! The entries of `metadata.managedFields`: who wrote, how, when, and which fields.
+
+use super::set::FieldSet;
+use crate::meta;
+use jiff::Timestamp;
+use serde_json::{Map, Value};
+use std::collections::BTreeMap;
+
+/// How a manager wrote: the `operation` of a managed fields entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Operation {
+    Apply,
+    Update,
+}
+
+/// How many managers that update are kept apart; the oldest beyond are merged.
+const UPDATE_MANAGERS_MAX: usize = 10;
+const OLD_UPDATES: &str = "ancient-changes";
+
+/// One entry.
+#[derive(Debug, Clone)]
+pub(super) struct Manager {
+    pub name: String,
+    pub operation: Operation,
+    pub api_version: String,
+    pub subresource: String,
+    pub time: Option<String>,
+    pub owned: Owned,
+}
+
+/// The fields of an entry. Most writes leave most entries alone: those are written as they were read.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Owned {
+    set: FieldSet,
+    as_read: Option<Value>,
+}
+
+impl From<FieldSet> for Owned {
+    fn from(set: FieldSet) -> Owned {
+        Owned { set, as_read: None }
+    }
+}
+
+impl Owned {
+    pub fn set(&self) -> &FieldSet {
+        &self.set
+    }
+
+    pub fn take_out(&mut self, gone: &FieldSet) {
+        if self.set.take_out(gone) {
+            self.as_read = None;
+        }
+    }
+
+    pub fn add(&mut self, more: Owned) {
+        if more.set.intersection(&self.set) != more.set {
+            *self = std::mem::take(&mut self.set).union(more.set).into();
+        }
+    }
+}
+
+impl Manager {
+    /// Whether both entries are the same manager's: appliers are one whatever version they write.
+    pub fn is_same(&self, other: &Manager) -> bool {
+        self.name == other.name
+            && self.operation == other.operation
+            && self.subresource == other.subresource
+            && (self.operation == Operation::Apply || self.api_version == other.api_version)
+    }
+
+    /// As a conflict names it.
+    pub fn shown(&self) -> String {
+        let mut text = crate::validate::error::go_quote(&self.name);
+        if !self.subresource.is_empty() {
+            text.push_str(&format!(" with subresource \"{}\"", self.subresource));
+        }
+        if self.operation == Operation::Update {
+            text.push_str(&format!(" using {}", self.api_version));
+        }
+        text
+    }
+
+    /// Appliers first, then by time.
+    fn place(&self) -> impl Ord {
+        (self.operation == Operation::Update, &self.time, &self.name, &self.api_version, &self.subresource)
+    }
+
+    fn decode(mut entry: Value) -> Option<Self> {
+        let as_read = entry.get_mut("fieldsV1").map(Value::take);
+        let entry = &entry;
+        let operation = match meta::str_at(entry, &["operation"]) {
+            "Apply" => Operation::Apply,
+            "Update" => Operation::Update,
+            _ => return None,
+        };
+        let set = match &as_read {
+            Some(fields) => FieldSet::from_fields_v1(fields)?,
+            None => FieldSet::default(),
+        };
+        let text = |key: &str| meta::str_at(entry, &[key]).to_string();
+        let time = entry.get("time").and_then(Value::as_str).map(str::to_string);
+        Some(Manager {
+            name: text("manager"),
+            operation,
+            api_version: text("apiVersion"),
+            subresource: text("subresource"),
+            time,
+            owned: Owned { set, as_read },
+        })
+    }
+
+    fn encode(self) -> Value {
+        let mut entry = Map::with_capacity(7);
+        let operation = match self.operation {
+            Operation::Apply => "Apply",
+            Operation::Update => "Update",
+        };
+        if !self.name.is_empty() {
+            entry.insert("manager".into(), self.name.into());
+        }
+        entry.insert("operation".into(), operation.into());
+        entry.insert("apiVersion".into(), self.api_version.into());
+        if let Some(time) = self.time {
+            entry.insert("time".into(), time.into());
+        }
+        entry.insert("fieldsType".into(), "FieldsV1".into());
+        entry.insert("fieldsV1".into(), self.owned.as_read.unwrap_or_else(|| self.owned.set.to_fields_v1()));
+        if !self.subresource.is_empty() {
+            entry.insert("subresource".into(), self.subresource.into());
+        }
+        Value::Object(entry)
+    }
+}
+
+/// All entries of an object.
+#[derive(Debug, Default)]
+pub(super) struct Managers(pub Vec<Manager>);
+
+impl Managers {
+    /// Entries of `obj`; none when they cannot be read.
+    pub fn of(obj: &Value) -> Managers {
+        Managers::read(meta::list_at(obj, &["metadata", "managedFields"]).to_vec())
+    }
+
+    /// The same, and `obj` is left without them.
+    pub fn take(obj: &mut Value) -> Managers {
+        let metadata = obj.get_mut("metadata").and_then(Value::as_object_mut);
+        match metadata.and_then(|metadata| metadata.shift_remove("managedFields")) {
+            Some(Value::Array(entries)) => Managers::read(entries),
+            _ => Managers::default(),
+        }
+    }
+
+    fn read(entries: Vec<Value>) -> Managers {
+        Managers(entries.into_iter().map(Manager::decode).collect::<Option<Vec<_>>>().unwrap_or_default())
+    }
+
+    pub fn position(&self, who: &Manager) -> Option<usize> {
+        self.0.iter().position(|m| m.is_same(who))
+    }
+
+    pub fn drop_empty(&mut self) {
+        self.0.retain(|m| !m.owned.set.is_empty());
+    }
+
+    /// Merges the oldest updates when there are too many: those of each version into one.
+    pub fn cap(&mut self) {
+        let is_update = |m: &Manager| m.operation == Operation::Update;
+        let mut surplus = self.0.iter().filter(|m| is_update(m)).count().saturating_sub(UPDATE_MANAGERS_MAX);
+        if surplus == 0 {
+            return;
+        }
+        let mut updaters: Vec<Manager> = self.0.extract_if(.., |m| is_update(m)).collect();
+        updaters.sort_by_cached_key(|m| (m.name != OLD_UPDATES, m.time.clone(), m.name.clone()));
+        let mut oldest: BTreeMap<String, Vec<Manager>> = BTreeMap::new();
+        for updater in updaters {
+            if surplus == 0 {
+                self.0.push(updater);
+                continue;
+            }
+            let of_version = oldest.entry(updater.api_version.clone()).or_default();
+            surplus -= usize::from(!of_version.is_empty());
+            of_version.push(updater);
+        }
+        for mut older in oldest.into_values() {
+            let Some(mut newest) = older.pop() else { continue };
+            if !older.is_empty() {
+                newest.owned.add(older.into_iter().map(|m| m.owned.set).collect::<FieldSet>().into());
+                (newest.name, newest.subresource) = (OLD_UPDATES.into(), String::new());
+            }
+            self.0.push(newest);
+        }
+    }
+
+    /// Writes the entries into `obj`, in the order the API shows them.
+    pub fn write(mut self, obj: &mut Value) {
+        if self.0.is_empty() {
+            meta::unset(obj, "managedFields");
+            return;
+        }
+        self.0.sort_by(|a, b| a.place().cmp(&b.place()));
+        meta::set(obj, "managedFields", Value::Array(self.0.into_iter().map(Manager::encode).collect()));
+    }
+}
+
+/// A request that empties `managedFields` on purpose: `[]` or one empty entry.
+pub(super) fn is_reset(obj: &Value) -> bool {
+    match meta::at(obj, &["metadata", "managedFields"]) {
+        Some(Value::Array(entries)) => match entries.as_slice() {
+            [] => true,
+            [only] => only.as_object().is_some_and(|m| m.values().all(|v| v.as_str() == Some("") || v.is_null())),
+            _ => false,
+        },
+        _ => false,
+    }
+}
+
+pub(super) fn stamp(now: Timestamp) -> Option<String> {
+    Some(meta::format_time(now))
+}

@@ -1,0 +1,335 @@
+//! Schedules in cron's form, as CronJobs have them: whether one can be read, and when it comes next.
+//!
+//! Source of the form: Kubernetes documentation, "CronJob", "Schedule syntax". Days by month and by week are one or the other where both are limited. An hour that
+//! a change of the clocks leaves out has no times, and of one that comes twice the first counts for schedules that name hours.
+
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp, ToSpan};
+
+skiff_types::message_error! {
+    /// A cron schedule that cannot be parsed.
+    InvalidSchedule
+}
+
+/// When something is to happen, again and again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Schedule {
+    /// Minutes of days.
+    Times(Box<Times>),
+    /// So long after the last one.
+    Every(SignedDuration),
+}
+
+/// A bit for each value that a field allows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Times {
+    minutes: u64,
+    hours: u64,
+    days: u64,
+    months: u64,
+    weekdays: u64,
+    /// The field allows any: then only the other one of the two counts.
+    is_any_day: bool,
+    is_any_weekday: bool,
+}
+
+/// A field's least and greatest value, and the words for them.
+type Field = (i64, i64, &'static [&'static str]);
+
+const FIELDS: [Field; 5] = [
+    (0, 59, &[]),
+    (0, 23, &[]),
+    (1, 31, &[]),
+    (1, 12, &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"]),
+    (0, 6, &["sun", "mon", "tue", "wed", "thu", "fri", "sat"]),
+];
+
+/// Schedules that never come are looked for no further than this.
+const YEARS_MAX: i16 = 5;
+
+impl Schedule {
+    /// Five fields, or a word such as `@hourly`, or `@every 1h30m`.
+    ///
+    /// # Errors
+    /// Why it cannot be read, in the words of the API.
+    pub fn read(text: &str) -> Result<Schedule, InvalidSchedule> {
+        let form = match text.strip_prefix('@') {
+            None => text,
+            Some("yearly" | "annually") => "0 0 1 1 *",
+            Some("monthly") => "0 0 1 * *",
+            Some("weekly") => "0 0 * * 0",
+            Some("daily" | "midnight") => "0 0 * * *",
+            Some("hourly") => "0 * * * *",
+            Some(word) => {
+                let Some(pause) = word.strip_prefix("every ") else {
+                    return Err(format!("unrecognized descriptor: {text}").into());
+                };
+                return Ok(every(pause)
+                    .map(Schedule::Every)
+                    .ok_or_else(|| format!("failed to parse duration {text}"))?);
+            }
+        };
+        let fields: Vec<&str> = form.split_whitespace().collect();
+        if fields.len() != FIELDS.len() {
+            return Err(format!("expected exactly 5 fields, found {}: [{}]", fields.len(), fields.join(" ")).into());
+        }
+        let mut sets = [0; FIELDS.len()];
+        let mut is_any = [false; FIELDS.len()];
+        for ((field, form), (set, any)) in fields.iter().zip(FIELDS).zip(sets.iter_mut().zip(&mut is_any)) {
+            for part in field.split(',') {
+                let (bits, is_star) = read_part(part, form)?;
+                *set |= bits;
+                *any |= is_star;
+            }
+        }
+        let [minutes, hours, days, months, weekdays] = sets;
+        let [_, _, is_any_day, _, is_any_weekday] = is_any;
+        Ok(Schedule::Times(Box::new(Times { minutes, hours, days, months, weekdays, is_any_day, is_any_weekday })))
+    }
+
+    /// The first time after `last`; None where there is none within years, such as on the 30th of February.
+    pub fn next(&self, last: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+        match self {
+            Schedule::Every(pause) => {
+                let whole = Timestamp::from_second(last.as_second()).ok()?;
+                whole.checked_add(*pause).ok()
+            }
+            Schedule::Times(times) => times.next(last, zone),
+        }
+    }
+
+    /// The last time after `from` and up to `until`.
+    pub fn last(&self, from: Timestamp, until: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+        if let Schedule::Every(pause) = self {
+            let first = self.next(from, zone).filter(|first| *first <= until)?;
+            let more = until.duration_since(first).as_secs() / pause.as_secs().max(1);
+            return first.checked_add(SignedDuration::from_secs(more * pause.as_secs())).ok();
+        }
+        // Further and further back, until there is one: from there it is not far to the last.
+        let mut back = SignedDuration::from_mins(1);
+        loop {
+            let start = until.checked_sub(back).unwrap_or(from).max(from);
+            let mut found = self.next(start, zone).filter(|next| *next <= until);
+            if found.is_none() && start > from {
+                back = back.saturating_mul(2);
+                continue;
+            }
+            while let Some(next) = found.and_then(|found| self.next(found, zone)).filter(|next| *next <= until) {
+                found = Some(next);
+            }
+            return found;
+        }
+    }
+}
+
+/// A duration of at least a second, in whole seconds: `1h30m`.
+fn every(text: &str) -> Option<SignedDuration> {
+    let mut all = 0_f64;
+    let mut rest = text.trim();
+    while !rest.is_empty() {
+        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+        let (number, after) = rest.split_at(digits);
+        let unit = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
+        let (unit, after) = after.split_at(unit);
+        let seconds = match unit {
+            "h" => 3600.0,
+            "m" => 60.0,
+            "s" => 1.0,
+            "ms" => 0.001,
+            "us" | "µs" => 0.000_001,
+            "ns" => 0.000_000_001,
+            _ => return None,
+        };
+        all += number.parse::<f64>().ok()? * seconds;
+        rest = after;
+    }
+    (!text.trim().is_empty()).then(|| SignedDuration::from_secs((all as i64).max(1)))
+}
+
+/// The values that a part of a field allows, and whether it stands for any.
+fn read_part(part: &str, (low, high, words): Field) -> Result<(u64, bool), String> {
+    let number = |text: &str| -> Result<i64, String> {
+        if let Some(at) = words.iter().position(|w| w.eq_ignore_ascii_case(text)) {
+            return Ok(at as i64 + low);
+        }
+        text.parse()
+            .map_err(|_| format!("failed to parse int from {text}: strconv.Atoi: parsing {text:?}: invalid syntax"))
+    };
+    let (range, step) = part.split_once('/').map_or((part, None), |(range, step)| (range, Some(step)));
+    let (first, last) = match range {
+        "*" | "?" => (low, high),
+        range => {
+            let (first, last) = range.split_once('-').map_or((range, None), |(a, b)| (a, Some(b)));
+            let first = number(first)?;
+            let last = match last {
+                Some(last) => number(last)?,
+                None if step.is_some() => high,
+                None => first,
+            };
+            (first, last)
+        }
+    };
+    let step = step.map(number).transpose()?.unwrap_or(1);
+    if step <= 0 {
+        return Err(format!("step of range should be a positive number: {part}"));
+    }
+    if first < low {
+        return Err(format!("beginning of range ({first}) below minimum ({low}): {part}"));
+    }
+    if last > high {
+        return Err(format!("end of range ({last}) above maximum ({high}): {part}"));
+    }
+    if first > last {
+        return Err(format!("beginning of range ({first}) beyond end of range ({last}): {part}"));
+    }
+    let step = usize::try_from(step).unwrap_or(usize::MAX);
+    let bits = (first..=last).step_by(step).fold(0, |bits, value| bits | 1 << value);
+    Ok((bits, matches!(range, "*" | "?") && step == 1))
+}
+
+impl Times {
+    fn has(set: u64, value: i8) -> bool {
+        set & (1 << value) != 0
+    }
+
+    fn is_day(&self, at: DateTime) -> bool {
+        let by_month = Self::has(self.days, at.day());
+        let by_week = Self::has(self.weekdays, at.weekday().to_sunday_zero_offset());
+        match self.is_any_day || self.is_any_weekday {
+            true => by_month && by_week,
+            false => by_month || by_week,
+        }
+    }
+
+    fn next(&self, last: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+        const HOURS: u64 = (1 << 24) - 1;
+        let from = zone.to_datetime(last).with().second(0).subsec_nanosecond(0).build().ok()?;
+        // An hour that comes twice is over once, and then the second time counts.
+        let first = |at| {
+            let both = zone.to_ambiguous_timestamp(at);
+            both.earlier().ok().filter(|first| *first > last).or_else(|| both.later().ok())
+        };
+        let found = self.search(from.checked_add(1.minute()).ok()?, last, first, zone);
+        // A schedule for every hour goes on through an hour that the clocks show again.
+        let change = zone.following(last).next().map(|change| change.timestamp()).filter(|_| self.hours == HOURS);
+        match change.filter(|change| found.is_some_and(|found| *change <= found)) {
+            Some(again) => {
+                let second = |at| zone.to_ambiguous_timestamp(at).later().ok();
+                self.search(zone.to_datetime(again), last, second, zone)
+            }
+            None => found,
+        }
+    }
+
+    /// By the clock on the wall, a field at a time from the month down; each time is checked against what the clocks really show.
+    fn search(
+        &self,
+        mut at: DateTime,
+        last: Timestamp,
+        timestamp: impl Fn(DateTime) -> Option<Timestamp>,
+        zone: &TimeZone,
+    ) -> Option<Timestamp> {
+        let end = at.year().saturating_add(YEARS_MAX);
+        while at.year() <= end {
+            if !Self::has(self.months, at.month()) {
+                at = at.date().first_of_month().checked_add(1.month()).ok()?.at(0, 0, 0, 0);
+            } else if !self.is_day(at) {
+                at = at.date().checked_add(1.day()).ok()?.at(0, 0, 0, 0);
+            } else if !Self::has(self.hours, at.hour()) {
+                at = at.with().minute(0).build().ok()?.checked_add(1.hour()).ok()?;
+            } else if !Self::has(self.minutes, at.minute()) {
+                at = at.checked_add(1.minute()).ok()?;
+            } else {
+                let found = timestamp(at)?;
+                // Clocks that went forward never showed it.
+                if zone.to_datetime(found) == at && found > last {
+                    return Some(found);
+                }
+                at = at.checked_add(1.minute()).ok()?;
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_can_be_read_and_why_not() {
+        for good in ["* * * * *", "*/5 1-3 1,15 jan-mar mon", "@hourly", "@every 1h", "@every 90s"] {
+            assert!(Schedule::read(good).is_ok(), "{good}");
+        }
+        for (bad, why) in [
+            ("x", "expected exactly 5 fields, found 1: [x]"),
+            ("61 * * * *", "end of range (61) above maximum (59): 61"),
+            ("a * * * *", "failed to parse int from a: strconv.Atoi: parsing \"a\": invalid syntax"),
+            ("*/0 * * * *", "step of range should be a positive number: */0"),
+            ("@never", "unrecognized descriptor: @never"),
+            ("@every soon", "failed to parse duration @every soon"),
+        ] {
+            assert_eq!(Schedule::read(bad), Err(why.into()), "{bad}");
+        }
+    }
+
+    /// The times that follow each other, by the clock of the zone.
+    fn check(schedule: &str, zone: &str, from: &str, expect: &[&str]) {
+        let (zone, schedule) = (TimeZone::get(zone).unwrap(), Schedule::read(schedule).unwrap());
+        let mut at: Timestamp = from.parse().unwrap();
+        for expect in expect {
+            at = schedule.next(at, &zone).unwrap();
+            assert_eq!(at.to_zoned(zone.clone()).strftime("%Y-%m-%d %H:%M %Z").to_string(), *expect, "{schedule:?}");
+        }
+    }
+
+    #[test]
+    fn times_follow_each_other() {
+        let new_year = "2026-12-31T23:58:30Z";
+        check("* * * * *", "UTC", new_year, &["2026-12-31 23:59 UTC", "2027-01-01 00:00 UTC"]);
+        check("0 0 29 2 *", "UTC", new_year, &["2028-02-29 00:00 UTC"]);
+        check("30 8 * * mon-fri", "UTC", new_year, &["2027-01-01 08:30 UTC", "2027-01-04 08:30 UTC"]);
+        // Either day, where both are limited; both, where one is not.
+        check(
+            "0 0 13 * fri",
+            "UTC",
+            new_year,
+            &["2027-01-01 00:00 UTC", "2027-01-08 00:00 UTC", "2027-01-13 00:00 UTC"],
+        );
+        check(
+            "0 0 */10 * fri",
+            "UTC",
+            new_year,
+            &["2027-01-01 00:00 UTC", "2027-01-08 00:00 UTC", "2027-01-11 00:00 UTC"],
+        );
+        check("@every 90s", "UTC", new_year, &["2027-01-01 00:00 UTC", "2027-01-01 00:01 UTC"]);
+        assert_eq!(Schedule::read("0 0 30 2 *").unwrap().next(Timestamp::UNIX_EPOCH, &TimeZone::UTC), None);
+    }
+
+    #[test]
+    fn the_last_time_is_found_however_long_ago_it_was() {
+        let check = |schedule: &str, from: &str, until: &str, expect: Option<&str>| {
+            let [from, until] = [from, until].map(|at| at.parse().unwrap());
+            let last = Schedule::read(schedule).unwrap().last(from, until, &TimeZone::UTC);
+            assert_eq!(last, expect.map(|at| at.parse().unwrap()), "{schedule}");
+        };
+        let (past, now) = ("2020-01-01T00:00:00Z", "2026-12-18T12:00:30Z");
+        check("* * * * *", past, now, Some("2026-12-18T12:00:00Z"));
+        check("*/5 3 1 2 *", past, now, Some("2026-02-01T03:55:00Z"));
+        check("* * * * *", "2026-12-18T12:00:00Z", now, None);
+        check("@every 90s", "2026-12-18T11:58:00Z", now, Some("2026-12-18T11:59:30Z"));
+        check("@every 1h", "2026-12-18T11:58:00Z", now, None);
+    }
+
+    #[test]
+    fn clocks_that_change_lose_no_day_and_double_none() {
+        let berlin = "Europe/Berlin";
+        // 02:30 is left out on the 28th of March 2027, and comes twice on the 31st of October.
+        check("30 2 * * *", berlin, "2027-03-26T12:00:00Z", &["2027-03-27 02:30 CET", "2027-03-29 02:30 CEST"]);
+        check("30 2 * * *", berlin, "2027-10-30T12:00:00Z", &["2027-10-31 02:30 CEST", "2027-11-01 02:30 CET"]);
+        let through = ["2027-10-31 02:30 CEST", "2027-10-31 02:00 CET", "2027-10-31 02:30 CET", "2027-10-31 03:00 CET"];
+        check("*/30 * * * *", berlin, "2027-10-31T00:10:00Z", &through);
+        check("*/30 * * * *", berlin, "2027-03-28T00:40:00Z", &["2027-03-28 03:00 CEST"]);
+    }
+}

@@ -1,0 +1,134 @@
+//! NetworkPolicy rules in normalized form: peers, ports and selectors.
+
+use crate::selector::LabelSelector;
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeMap;
+
+pub type Labels = BTreeMap<String, String>;
+
+/// Connections with one of these peers, to one of these ports.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rule {
+    /// None: with anybody.
+    pub peers: Option<Vec<Peer>>,
+    /// None: to every port, and what has no ports.
+    pub ports: Option<Vec<Port>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Peer {
+    Pods(Selection),
+    /// Addresses in CIDR notation, of either family.
+    Block {
+        cidr: String,
+        except: Vec<String>,
+    },
+}
+
+/// Ports of one protocol: `TCP`, `UDP` or `SCTP`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Port {
+    pub protocol: String,
+    pub number: Number,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Number {
+    Every,
+    /// First and last.
+    Range(u16, u16),
+    /// As the pod calls it to which the connection goes.
+    Named(String),
+}
+
+/// Pods that are peers, by their labels.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Selection {
+    pub namespaces: Namespaces,
+    pub pods: LabelSelector,
+    /// Protocol and name of a port: it is of interest where those pods have it, and no other.
+    pub port: Option<(String, String)>,
+    pub(super) id: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Namespaces {
+    One(String),
+    Labelled(LabelSelector),
+}
+
+impl Rule {
+    pub(super) fn sources(&self) -> Vec<Selection> {
+        let pods = |peer: &Peer| match peer {
+            Peer::Pods(pods) => Some(pods.clone()),
+            Peer::Block { .. } => None,
+        };
+        self.peers.iter().flatten().filter_map(pods).collect()
+    }
+
+    pub(super) fn destinations(&self) -> Vec<Selection> {
+        let by_name = self.ports.iter().flatten().filter_map(|port| match &port.number {
+            Number::Named(name) => Some((port.protocol.as_str(), name.as_str())),
+            _ => None,
+        });
+        let anybody = [None];
+        let mut all = self.sources();
+        for (protocol, name) in by_name {
+            match &self.peers {
+                None => all.extend(anybody.iter().map(|peer| Selection::with_port(*peer, protocol, name))),
+                Some(peers) => {
+                    all.extend(peers.iter().map(|peer| Selection::with_port(Some(peer), protocol, name)));
+                }
+            }
+        }
+        all
+    }
+}
+
+impl Selection {
+    /// The pods among a rule's peers (None: among all there are) that have a port of this name. For a block these are all pods, of which its own are to be picked by
+    /// their addresses.
+    pub fn with_port(peer: Option<&Peer>, protocol: &str, name: &str) -> Selection {
+        let (namespaces, pods) = match peer {
+            Some(Peer::Pods(pods)) => (pods.namespaces.clone(), pods.pods.clone()),
+            Some(Peer::Block { .. }) | None => {
+                (Namespaces::Labelled(LabelSelector::everything()), LabelSelector::everything())
+            }
+        };
+        Selection::new(namespaces, pods, Some((protocol.to_owned(), name.to_owned())))
+    }
+
+    pub(super) fn new(namespaces: Namespaces, pods: LabelSelector, port: Option<(String, String)>) -> Selection {
+        let of = match &namespaces {
+            Namespaces::One(name) => format!("namespace {name}"),
+            Namespaces::Labelled(selector) => format!("namespaces {selector}"),
+        };
+        let called = port.as_ref().map(|(protocol, name)| format!("{protocol} {name}")).unwrap_or_default();
+        let digest = Sha256::digest(format!("{of}\npods {pods}\nport {called}"));
+        let id = hex::encode(&digest[..16]);
+        Selection { namespaces, pods, port, id }
+    }
+
+    /// Whether it means pods of a namespace with these labels.
+    pub fn means(&self, namespace: &str, labels: &Labels) -> bool {
+        match &self.namespaces {
+            Namespaces::One(name) => name == namespace,
+            Namespaces::Labelled(selector) => matches(selector, labels),
+        }
+    }
+
+    /// Its name between servers and agents, equal for selections that mean the same by the same words. They may be of different versions, so it must stay as it is.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+}
+
+/// Whether labels are as a selector wants them.
+pub fn matches(selector: &LabelSelector, labels: &Labels) -> bool {
+    selector.matches_with(|key| labels.get(key).map(String::as_str))
+}
+
+pub(super) fn selector(json: &Value) -> LabelSelector {
+    LabelSelector::from_json(json).unwrap_or_else(|_| LabelSelector::nothing())
+}

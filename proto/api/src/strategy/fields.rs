@@ -1,0 +1,22 @@
+//! Setting and removing fields of a JSON object, for update strategies.
+
+use serde_json::{Map, Value};
+
+pub(crate) fn set_or_remove(obj: &mut Value, key: &str, value: Option<Value>) {
+    let Some(map) = obj.as_object_mut() else { return };
+    match value {
+        Some(value) => {
+            map.insert(key.to_string(), value);
+        }
+        None => {
+            map.shift_remove(key);
+        }
+    }
+}
+
+/// Sets or removes `obj.outer.key`.
+pub(crate) fn set_member(obj: &mut Value, outer: &str, key: &str, value: Option<Value>) {
+    let Some(map) = obj.as_object_mut() else { return };
+    let inner = map.entry(outer).or_insert_with(|| Value::Object(Map::new()));
+    set_or_remove(inner, key, value);
+}

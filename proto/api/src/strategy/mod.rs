@@ -1,0 +1,222 @@
+//! What a write may change, and what the server sets itself.
+//!
+//! A strategy runs after decoding and defaulting and before validation. It makes an object that a client sent into the
+//! object the client may have: the status stays out of ordinary writes and the spec out of status writes, identity
+//! stays, `generation` counts changes of intent. Allocation (addresses, ports, names, uids) is the server's.
+
+pub(crate) mod certificates;
+mod fields;
+pub(crate) mod pod;
+pub(crate) mod service;
+
+use crate::kinds::{Generation, Kind};
+use crate::meta;
+use serde_json::Value;
+
+pub(crate) use fields::{set_member, set_or_remove};
+pub use pod::qos_class;
+
+/// The members of an object that say nothing of what is wanted.
+const NO_INTENT: &[&str] = &["apiVersion", "kind", "metadata", "status"];
+
+/// Makes a new object ready for validation. `metadata.uid` and a generated name must be there already (a Job's selector
+/// is made of them).
+pub fn prepare_for_create(kind: &Kind, obj: &mut Value) {
+    for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
+        meta::unset(obj, field);
+    }
+    if kind.rules.generation() != Generation::Uncounted {
+        meta::set(obj, "generation", 1);
+    }
+    if kind.has_status() && !kind.rules.brings_status() {
+        set_or_remove(obj, "status", None);
+    }
+    kind.rules.prepare_create(obj);
+    normalize(kind, obj);
+}
+
+/// Keeps what an ordinary write may not change.
+pub fn prepare_for_update(kind: &Kind, new: &mut Value, old: &Value) {
+    keep_identity(new, old);
+    if kind.has_status() {
+        set_or_remove(new, "status", old.get("status").cloned());
+    }
+    kind.rules.prepare_update(new, old);
+    normalize(kind, new);
+    if changes_intent(kind.rules.generation(), new, old) {
+        meta::set(new, "generation", meta::generation(old).saturating_add(1));
+    }
+}
+
+/// Keeps all but the status, and what of the metadata a status writer may not change.
+pub fn prepare_for_status_update(kind: &Kind, new: &mut Value, old: &Value) {
+    keep_identity(new, old);
+    kind.rules.prepare_status_update(new, old);
+    if let (Some(new), Some(old)) = (new.as_object_mut(), old.as_object()) {
+        new.retain(|key, _| NO_INTENT.contains(&key.as_str()) || old.contains_key(key));
+        for (key, value) in old.iter().filter(|(key, _)| !NO_INTENT.contains(&key.as_str())) {
+            if !new.get(key).is_some_and(|sent| meta::equal(sent, value)) {
+                new.insert(key.clone(), value.clone());
+            }
+        }
+    }
+    normalize(kind, new);
+}
+
+/// Keeps all of a CertificateSigningRequest but the verdict on it.
+pub fn prepare_for_approval(kind: &Kind, new: &mut Value, old: &Value) {
+    keep_identity(new, old);
+    certificates::approval(new, old);
+    normalize(kind, new);
+}
+
+/// Keeps all of a pod but its resources and those of its containers (`resize`).
+pub fn prepare_for_resize(kind: &Kind, new: &mut Value, old: &Value) {
+    let sent = std::mem::replace(new, old.clone());
+    set_member(new, "spec", "resources", meta::at(&sent, &["spec", "resources"]).cloned());
+    for list in ["containers", "initContainers"] {
+        let wanted = meta::list_at(&sent, &["spec", list]);
+        // Validation rejects other containers, so it has to see them.
+        if wanted.len() != meta::list_at(old, &["spec", list]).len() {
+            set_or_remove(new, "spec", sent.get("spec").cloned());
+            break;
+        }
+        let kept = new.pointer_mut(&format!("/spec/{list}")).and_then(Value::as_array_mut);
+        for (container, wanted) in kept.into_iter().flatten().zip(wanted) {
+            for key in ["name", "resources", "resizePolicy"] {
+                set_or_remove(container, key, wanted.get(key).cloned());
+            }
+        }
+    }
+    finish_pod_part(kind, new, &sent, old);
+}
+
+/// Keeps all of a pod but its ephemeral containers.
+pub fn prepare_for_ephemeral_containers(kind: &Kind, new: &mut Value, old: &Value) {
+    let sent = std::mem::replace(new, old.clone());
+    set_member(new, "spec", "ephemeralContainers", meta::at(&sent, &["spec", "ephemeralContainers"]).cloned());
+    finish_pod_part(kind, new, &sent, old);
+}
+
+/// A write of a part of a pod: what the writer said of versions and managers counts, and a change counts in `generation`.
+fn finish_pod_part(kind: &Kind, new: &mut Value, sent: &Value, old: &Value) {
+    for key in ["uid", "generateName", "deletionGracePeriodSeconds"] {
+        if let Some(value) = meta::at(sent, &["metadata", key]) {
+            meta::set(new, key, value.clone());
+        }
+    }
+    for key in ["resourceVersion", "managedFields"] {
+        match meta::at(sent, &["metadata", key]).cloned() {
+            Some(value) => meta::set(new, key, value),
+            None => meta::unset(new, key),
+        }
+    }
+    normalize(kind, new);
+    if new.get("spec") != old.get("spec") {
+        meta::set(new, "generation", meta::generation(old).saturating_add(1));
+    }
+}
+
+/// Seconds an object is given to end; 0 means it is removed at once. `asked` is the request's wish.
+pub fn grace_period(kind: &Kind, obj: &Value, asked: Option<i64>) -> i64 {
+    kind.rules.grace_period(obj, asked)
+}
+
+/// Whether a change counts in `generation`.
+fn changes_intent(counted: Generation, new: &Value, old: &Value) -> bool {
+    match counted {
+        Generation::Uncounted => false,
+        Generation::Of(places) => places.iter().any(|path| match (part(new, path), part(old, path)) {
+            (Some(new), Some(old)) => !meta::equal(new, old),
+            (new, old) => new != old,
+        }),
+        Generation::Intent => !meta::equal_but(new, old, NO_INTENT),
+        Generation::Content => !meta::equal_but(new, old, &["apiVersion", "kind", "metadata"]),
+    }
+}
+
+fn part<'a>(obj: &'a Value, path: &str) -> Option<&'a Value> {
+    path.split('.').try_fold(obj, |v, key| v.get(key))
+}
+
+/// Who an object is does not change: uid, times, generation.
+fn keep_identity(new: &mut Value, old: &Value) {
+    if meta::uid(new).is_empty() {
+        keep_metadata(new, old, &["uid"]);
+    }
+    keep_metadata(new, old, &["creationTimestamp", "generation"]);
+    if meta::is_being_deleted(old) {
+        keep_metadata(new, old, &["deletionTimestamp"]);
+    }
+    if meta::at(new, &["metadata", "deletionGracePeriodSeconds"]).is_none_or(Value::is_null) {
+        keep_metadata(new, old, &["deletionGracePeriodSeconds"]);
+    }
+    meta::unset(new, "selfLink");
+}
+
+/// For kinds whose status writers may not change the metadata that users set.
+pub(crate) fn keep_user_metadata(new: &mut Value, old: &Value) {
+    keep_metadata(new, old, &["labels", "annotations", "finalizers", "ownerReferences", "deletionTimestamp"]);
+}
+
+pub(crate) fn keep_metadata(new: &mut Value, old: &Value, fields: &[&str]) {
+    for field in fields {
+        match meta::at(old, &["metadata", field]).cloned() {
+            Some(value) => meta::set(new, field, value),
+            None => meta::unset(new, field),
+        }
+    }
+}
+
+pub(crate) fn add_to_list(obj: &mut Value, path: &[&str; 2], item: &str) {
+    let mut list = meta::list_at(obj, path).to_vec();
+    if !list.iter().any(|have| have == item) {
+        list.push(item.into());
+        set_member(obj, path[0], path[1], Some(Value::Array(list)));
+    }
+}
+
+fn normalize(kind: &Kind, obj: &mut Value) {
+    if let Some(schema) = kind.schema() {
+        schema.normalize(obj);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kinds;
+    use serde_json::json;
+
+    #[test]
+    fn generation_counts_intent() {
+        let kind = kinds::by_resource("apps", "v1", "deployments").expect("deployments");
+        let mut old =
+            json!({"metadata": {"name": "d", "uid": "u"}, "spec": {"replicas": 1}, "status": {"replicas": 9}});
+        prepare_for_create(&kind, &mut old);
+        assert_eq!((meta::generation(&old), old.get("status")), (1, Some(&json!({}))));
+        let check = |new: Value, generation: i64| {
+            let mut new = new;
+            prepare_for_update(&kind, &mut new, &old);
+            assert_eq!(meta::generation(&new), generation, "{new}");
+            assert_eq!(meta::uid(&new), "u");
+        };
+        let spec = old["spec"].clone();
+        check(json!({"metadata": {"name": "d", "labels": {"a": "b"}}, "spec": spec}), 1);
+        check(json!({"metadata": {"name": "d", "annotations": {"a": "b"}}, "spec": spec}), 2);
+        check(json!({"metadata": {"name": "d"}, "spec": {"replicas": 2}}), 2);
+    }
+
+    #[test]
+    fn grace_periods() {
+        let kind = kinds::by_resource("", "v1", "pods").expect("pods");
+        let check = |pod: Value, asked: Option<i64>, expect: i64| assert_eq!(grace_period(&kind, &pod, asked), expect);
+        check(json!({"spec": {}}), None, 0);
+        let running =
+            || json!({"spec": {"nodeName": "n", "terminationGracePeriodSeconds": 5}, "status": {"phase": "Running"}});
+        check(running(), None, 5);
+        check(running(), Some(0), 0);
+        check(running(), Some(-1), 1);
+        check(json!({"spec": {"nodeName": "n"}, "status": {"phase": "Failed"}}), None, 0);
+    }
+}

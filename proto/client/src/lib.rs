@@ -1,0 +1,11 @@
+//! Clients of a Skiff server: REST for the Kubernetes API, and gRPC for joining, images and cluster administration.
+
+#![cfg_attr(not(test), warn(unused_crate_dependencies, clippy::too_many_lines))]
+
+pub mod grpc;
+pub mod join;
+pub mod registries;
+mod rest;
+pub mod transfer;
+
+pub use rest::{Api, ApiError, LOCAL_CLUSTER_DIR, Line, Socket, kubeconfig};

@@ -1,0 +1,16 @@
+//! Well-known annotations, conditions and object paths that more than one Skiff process uses.
+
+/// Node annotation with the hash of the key that registered the node's name. Only servers write it.
+pub const NODE_KEY_HASH: &str = "skiff.dev/node-key-hash";
+/// Node annotation with the node's WireGuard public key.
+pub const WIREGUARD_KEY: &str = "skiff.dev/wireguard-key";
+
+/// Node condition that reports the result of the node's peer probes.
+pub const NETWORK_CONDITION: &str = "NetworkUnavailable";
+/// Reason of [`NETWORK_CONDITION`] when the probes pass.
+pub const PEERS_REACHABLE: &str = "PeersAnswer";
+/// Number of peers that a node probes, and queries the servers about, at a time.
+pub const PEER_SAMPLE: usize = 8;
+
+/// API path of the Lease that names the leading server.
+pub const LEADER_LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/skiff-leader";

@@ -1,0 +1,105 @@
+//! Finds the machine's IP address, and detects when it changes, for example through DHCP.
+//!
+//! Routes, tunnels, listeners and certificates all depend on the address, so the process restarts itself to adopt a new one. Pods, DNS and Ingress keep running.
+
+use anyhow::Context as _;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::time::Duration;
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// An address that is gone without a replacement is logged after this many checks.
+const WARN_AFTER: u32 = 10;
+
+/// Addresses with the names of their devices.
+type Assigned = [(String, IpAddr)];
+
+/// The address from which this machine reaches `server`. Nothing is sent: a UDP socket that is connected knows its route.
+pub fn address_towards(server: &str) -> anyhow::Result<IpAddr> {
+    let towards = |to: SocketAddr| {
+        let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
+        socket.connect(to)?;
+        std::io::Result::Ok(socket.local_addr()?.ip())
+    };
+    // IPv4 where both lead there.
+    let found = server.to_socket_addrs().ok().and_then(|all| all.flat_map(towards).min());
+    found.with_context(|| format!("finding the address towards {server}: no route leads there; give --node-ip"))
+}
+
+/// The machine's address towards the outside, as its default route has it.
+pub fn default_address() -> anyhow::Result<IpAddr> {
+    address_towards("192.0.2.1:9").or_else(|error| address_towards("[2001:db8::1]:9").or(Err(error)))
+}
+
+/// Completes when `current` is gone and `detect` finds its replacement. `detect` finds none for an address that the operator has set with `flag`.
+pub async fn changed(current: IpAddr, flag: &str, detect: impl Fn() -> Option<IpAddr> + Clone + Send + 'static) {
+    // An address that was never the machine's own, such as a public one in front of NAT, is not followed.
+    let Some((device, _)) = assigned().into_iter().find(|(_, ip)| *ip == current) else {
+        return std::future::pending().await;
+    };
+    let mut missing_for = 0;
+    loop {
+        tokio::time::sleep(CHECK_EVERY).await;
+        let now = assigned();
+        if now.iter().any(|(_, ip)| *ip == current) {
+            missing_for = 0;
+            continue;
+        }
+        // It may resolve a name.
+        let detected = tokio::task::spawn_blocking(detect.clone()).await.ok().flatten();
+        if let Some(new) = detected.filter(|new| replaces(*new, (&device, current), &now)) {
+            tracing::warn!(
+                "this machine's address changed from {current} to {new}; restarting to use it, pods keep running"
+            );
+            return;
+        }
+        missing_for += 1;
+        if missing_for == WARN_AFTER {
+            tracing::warn!(
+                "the address {current} is no longer on {device}; restore it, or restart with another {flag}"
+            );
+        }
+    }
+}
+
+/// While a device waits for its lease, the kernel picks a source address of another device or a link-local one. Those are no replacement.
+fn replaces(new: IpAddr, (device, old): (&str, IpAddr), assigned: &Assigned) -> bool {
+    let is_link_local = match new {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    };
+    let is_on_device = assigned.iter().any(|(name, ip)| name == device && *ip == new);
+    is_on_device && !is_link_local && new != old && new.is_ipv4() == old.is_ipv4()
+}
+
+fn assigned() -> Vec<(String, IpAddr)> {
+    let entries = nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|entry| {
+        let address = entry.address?;
+        let ip =
+            address.as_sockaddr_in().map(|v4| v4.ip().into()).or(address.as_sockaddr_in6().map(|v6| v6.ip().into()));
+        Some((entry.interface_name, ip?))
+    });
+    entries.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_routable_address_on_the_same_device_replaces_the_old_one() {
+        let check = |device: &str, new: &str, expect: bool| {
+            let new: IpAddr = new.parse().unwrap();
+            assert_eq!(
+                replaces(new, ("eth0", [192, 0, 2, 1].into()), &[(device.into(), new)]),
+                expect,
+                "{device} {new}"
+            );
+        };
+        check("eth0", "192.0.2.2", true);
+        check("eth0", "198.51.100.2", true);
+        check("eth1", "198.51.100.2", false);
+        check("lo", "10.43.0.10", false);
+        check("eth0", "169.254.3.4", false);
+        check("eth0", "2001:db8::1", false);
+    }
+}

@@ -1,8 +1,0 @@
-//! Members to each other: who may speak, and what is said.
-
-pub mod handshakes;
-pub mod keys;
-pub mod role;
-pub mod service;
-pub mod tls;
-pub mod transport;

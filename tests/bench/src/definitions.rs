@@ -1,0 +1,99 @@
+//! What a thousand custom resource definitions cost, as a cloud provider's operator brings them: memory, time until they are served, and a start with all of them.
+
+use super::folder;
+use super::samples::{Samples, Table};
+use super::server::Server;
+use anyhow::bail;
+use futures_util::future::try_join_all;
+use serde_json::{Map, Value, json};
+use skiff_client::Api;
+use std::time::{Duration, Instant};
+
+const GROUP: &str = "bench.example.com";
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+/// Clients that make them together.
+const CLIENTS: usize = 8;
+/// Fields of each schema, in groups of ten.
+const FIELDS: usize = 100;
+const PATIENCE: Duration = Duration::from_secs(30);
+
+pub async fn measure(count: usize, rest: Duration, table: &mut Table) -> anyhow::Result<()> {
+    let mut server = Server::start(&folder("definitions")).await?;
+    tokio::time::sleep(rest).await;
+    let before = server.used()?;
+    table.once("no definitions", format!("{:.0} MB", before.memory_mb));
+    let begun = Instant::now();
+    let made = (0..CLIENTS).map(|first| {
+        let api = server.api.clone();
+        async move {
+            for n in (first..count).step_by(CLIENTS) {
+                api.post(DEFINITIONS, &definition(n)).await?;
+            }
+            anyhow::Ok(())
+        }
+    });
+    try_join_all(made).await?;
+    served(&server.api, count - 1).await?;
+    let took = begun.elapsed();
+    let mut one = Samples::default();
+    for n in count..count + 20 {
+        server.api.post(DEFINITIONS, &definition(n)).await?;
+        let answered = Instant::now();
+        served(&server.api, n).await?;
+        one.add(answered.elapsed());
+    }
+    tokio::time::sleep(rest).await;
+    let after = server.used()?;
+    let grown = after.memory_mb - before.memory_mb;
+    table.once(
+        &format!("{count} definitions made and served"),
+        format!("{:.1} s, {grown:.0} MB more", took.as_secs_f64()),
+    );
+    table.times("one more: answered until served", &one);
+    let begun = Instant::now();
+    server = server.start_again().await?;
+    served(&server.api, count - 1).await?;
+    let took = begun.elapsed();
+    tokio::time::sleep(rest).await;
+    let grown = server.used()?.memory_mb - before.memory_mb;
+    table.once("started with all of them", format!("{:.1} s, {grown:.0} MB more", took.as_secs_f64()));
+    Ok(())
+}
+
+/// Returns when objects of the kind are listed.
+async fn served(api: &Api, n: usize) -> anyhow::Result<()> {
+    let (path, begun) = (format!("/apis/{GROUP}/v1/things{n}"), Instant::now());
+    while api.get(&path).await.is_err() {
+        if begun.elapsed() > PATIENCE {
+            bail!("{path} is not served after {} s", PATIENCE.as_secs());
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    Ok(())
+}
+
+/// A kind with a hundred fields in its spec, each with a text, as generated ones have.
+fn definition(n: usize) -> Value {
+    let field = |n: usize| {
+        let text = format!(
+            "Field {n} of the specification, which says how the provider is to set up this part of the resource."
+        );
+        (format!("field{n}"), json!({"type": "string", "description": text, "maxLength": 253}))
+    };
+    let group = |first: usize| {
+        let fields: Map<String, Value> = (first..first + 10).map(field).collect();
+        (format!("part{first}"), json!({"type": "object", "properties": fields}))
+    };
+    let spec: Map<String, Value> = (0..FIELDS).step_by(10).map(group).collect();
+    let schema = json!({"type": "object", "properties": {
+        "spec": {"type": "object", "properties": spec}, "status": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}});
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": format!("things{n}.{GROUP}")},
+        "spec": {
+            "group": GROUP, "scope": "Cluster",
+            "names": {"plural": format!("things{n}"), "singular": format!("thing{n}"), "kind": format!("Thing{n}"), "listKind": format!("Thing{n}List")},
+            "versions": [{"name": "v1", "served": true, "storage": true, "subresources": {"status": {}}, "schema": {"openAPIV3Schema": schema}}],
+        },
+    })
+}

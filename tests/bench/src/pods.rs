@@ -1,0 +1,174 @@
+//! One node with many pods: how many come and go in a second, what they cost while they rest, how long an exec takes among them, and claims.
+
+use super::cluster;
+use super::containers::{BUSYBOX, IMAGE, image};
+use super::idle::{processor_time, pss_kib};
+use super::samples::{Samples, Table};
+use anyhow::{Context as _, bail, ensure};
+use futures_util::StreamExt as _;
+use futures_util::future::try_join_all;
+use http_body_util::BodyExt as _;
+use serde_json::{Value, json};
+use skiff_cli::commands::cluster::{Cluster, items};
+use skiff_client::Api;
+use skiff_runtime::ImageStore;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+const PODS: &str = "/api/v1/namespaces/default/pods";
+const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
+const PATIENCE: Duration = Duration::from_secs(120);
+/// A node has no addresses for more; further pods are in its own network.
+const WITH_ADDRESS: usize = 250;
+const CLIENTS: usize = 8;
+/// Before an idle agent is looked at, and for how long then.
+const REST: [Duration; 2] = [Duration::from_secs(11), Duration::from_secs(10)];
+
+/// `most`: how many pods there are in the end; a tenth of them come and go at a time.
+pub async fn measure(most: usize, table: &mut Table) -> anyhow::Result<()> {
+    let cluster = cluster("pods", 1, 1).await?;
+    let (api, some) = (&cluster.api, most.div_ceil(10));
+    let (store, archive) = (ImageStore::open(&cluster.dir.join("image"), &[])?, cluster.dir.join("image.tar"));
+    image(&store)?;
+    store.export(IMAGE, std::fs::File::create(&archive)?)?;
+    api.put_image(&archive).await?;
+    std::fs::remove_file(archive)?;
+    std::fs::remove_dir_all(cluster.dir.join("image"))?;
+    let agent = cluster.host.status()?.nodes.into_iter().find(|node| node.name == "a1").and_then(|node| node.pid);
+    let agent = cluster.host.outer_pid(agent.context("the agent does not run")?)?;
+
+    run(api, 0..some, pod).await?;
+    table.once(&format!("agent with {some} idle pods: PSS, share of a core"), idle(agent).await?);
+    table.times("exec of `true`, on a new connection", &execs(api, some).await?);
+    remove(api, PODS).await?;
+
+    let begun = Instant::now();
+    for _ in 0..5 {
+        run(api, 0..some, pod).await?;
+        remove(api, PODS).await?;
+    }
+    let rate = (5 * some) as f64 / begun.elapsed().as_secs_f64();
+    table.once(&format!("pods made, Running with network, and gone: 5 times {some}"), format!("{rate:.0} a second"));
+    table.once(&format!("{some} claims made, bound, mounted and gone"), format!("{:.1?}", claims(api, some).await?));
+
+    let begun = Instant::now();
+    run(api, 0..most, pod).await?;
+    table.once(
+        &format!("{most} pods Running ({} with an address)", most.min(WITH_ADDRESS)),
+        format!("{:.1?}", begun.elapsed()),
+    );
+    let each = |kib: u64| kib as f64 * 1024.0 / 1e6 / most as f64;
+    table.once(
+        "... PSS for each: helper + agent",
+        format!("{:.2} + {:.2} MB", each(helpers_kib(&cluster)?), each(pss_kib(agent)?)),
+    );
+    remove(api, PODS).await?;
+    cluster.host.shutdown()
+}
+
+/// Bound from the start. Its shell ends when it is asked to.
+fn pod(n: usize) -> Value {
+    let command = [BUSYBOX, "sh", "-c", "trap exit TERM; /bin/busybox sleep 9999 & wait"];
+    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": format!("p{n}")}, "spec": {
+        "nodeName": "a1", "hostNetwork": n >= WITH_ADDRESS, "terminationGracePeriodSeconds": 1,
+        "containers": [{"name": "c", "image": IMAGE, "command": command}]}})
+}
+
+async fn claims(api: &Api, count: usize) -> anyhow::Result<Duration> {
+    let claim = |n| {
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": format!("p{n}")},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "16Mi"}}}})
+    };
+    let user = |n| {
+        let mut pod = pod(n);
+        pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": format!("p{n}")}}]);
+        pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+        pod
+    };
+    let begun = Instant::now();
+    create(api, CLAIMS, 0..count, claim).await?;
+    run(api, 0..count, user).await?;
+    remove(api, PODS).await?;
+    remove(api, CLAIMS).await?;
+    until_none(api, "/api/v1/persistentvolumes").await?;
+    Ok(begun.elapsed())
+}
+
+async fn create(api: &Api, path: &str, numbers: Range<usize>, object: fn(usize) -> Value) -> anyhow::Result<()> {
+    let client = async |first: usize| {
+        let mut line = api.line().await?;
+        for n in numbers.clone().skip(first).step_by(CLIENTS) {
+            line.fetch("POST", path, "application/json", object(n).to_string().into()).await?;
+        }
+        anyhow::Ok(())
+    };
+    try_join_all((0..CLIENTS).map(client)).await.map(drop)
+}
+
+/// Creates pods, and watches until all are Running.
+async fn run(api: &Api, numbers: Range<usize>, pod: fn(usize) -> Value) -> anyhow::Result<()> {
+    let mut watch =
+        api.stream(&format!("{PODS}?watch=true&fieldSelector=status.phase%3DRunning"), "application/json").await?;
+    let (mut missing, mut pending) = (numbers.len(), Vec::new());
+    let seen = async {
+        while missing > 0 {
+            let frame = tokio::time::timeout(PATIENCE, watch.frame()).await.ok().flatten();
+            pending.extend(
+                frame.with_context(|| format!("{missing} pods are not Running"))??.into_data().unwrap_or_default(),
+            );
+            while let Some(end) = pending.iter().position(|byte| *byte == b'\n') {
+                missing -= usize::from(pending.drain(..=end).as_slice().starts_with(br#"{"type":"ADDED""#));
+            }
+        }
+        Ok(())
+    };
+    tokio::try_join!(create(api, PODS, numbers, pod), seen).map(drop)
+}
+
+/// A pod's object goes when its node has removed all of it.
+async fn remove(api: &Api, path: &str) -> anyhow::Result<()> {
+    api.delete(path, &json!({})).await?;
+    until_none(api, path).await
+}
+
+async fn until_none(api: &Api, path: &str) -> anyhow::Result<()> {
+    let (begun, mut line) = (Instant::now(), api.line().await?);
+    while items(&line.call("GET", &format!("{path}?limit=1"), "", Default::default()).await?).next().is_some() {
+        ensure!(begun.elapsed() < PATIENCE, "some of {path} do not go");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    Ok(())
+}
+
+async fn idle(agent: i32) -> anyhow::Result<String> {
+    tokio::time::sleep(REST[0]).await;
+    let before = processor_time(agent)?;
+    tokio::time::sleep(REST[1]).await;
+    let share = 100.0 * processor_time(agent)?.saturating_sub(before).div_duration_f64(REST[1]);
+    Ok(format!("{:.1} MB, {share:.2} %", pss_kib(agent)? as f64 * 1024.0 / 1e6))
+}
+
+async fn execs(api: &Api, pods: usize) -> anyhow::Result<Samples> {
+    let mut samples = Samples::default();
+    for n in 0..pods {
+        let (path, begun) = (format!("{PODS}/p{n}/exec?stdout=true&command={BUSYBOX}&command=true"), Instant::now());
+        let mut socket = api.websocket(&path, "v5.channel.k8s.io").await?;
+        loop {
+            match &socket.next().await.context("an exec ended without a status")??.into_data()[..] {
+                [3, status @ ..] if serde_json::from_slice::<Value>(status)?["status"] == "Success" => break,
+                [3, status @ ..] => bail!("an exec failed: {}", String::from_utf8_lossy(status)),
+                _ => {}
+            }
+        }
+        samples.add(begun.elapsed());
+    }
+    Ok(samples)
+}
+
+fn helpers_kib(cluster: &Cluster) -> anyhow::Result<u64> {
+    let command = format!("skiff-pod\0{}/", cluster.dir.display());
+    let is_helper =
+        |pid: &i32| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|its| its.starts_with(&command));
+    let pids = std::fs::read_dir("/proc")?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    pids.filter(is_helper).map(pss_kib).sum()
+}

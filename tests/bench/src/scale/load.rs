@@ -1,0 +1,114 @@
+//! The work that is asked for: Deployments of equal pods, as a client of the API asks for it.
+
+use anyhow::Context as _;
+use serde_json::{Value, json};
+use skiff_client::{Api, Line};
+
+pub const NAMESPACE: &str = "/apis/apps/v1/namespaces/default";
+const STRATEGIC: &str = "application/strategic-merge-patch+json";
+/// Pods of one Deployment, about.
+const EACH: usize = 500;
+
+/// How many replicas each Deployment gets: near [`EACH`], and as many pods in whole as were asked for.
+pub fn shares(pods: usize) -> Vec<usize> {
+    let count = pods.div_ceil(EACH).max(1);
+    (0..count).map(|n| pods / count + usize::from(n < pods % count)).collect()
+}
+
+pub fn deployment(number: usize, replicas: usize) -> Value {
+    let name = format!("d{number:03}");
+    json!({
+        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name, "labels": {"app": name}},
+        "spec": {
+            "replicas": replicas, "selector": {"matchLabels": {"app": name}},
+            "template": {
+                "metadata": {"labels": {"app": name}},
+                "spec": {"containers": [{
+                    "name": "web", "image": "example.com/web:1",
+                    "resources": {"requests": {"cpu": "100m", "memory": "64Mi"}},
+                }]},
+            },
+        },
+    })
+}
+
+/// The sums of all Deployments' statuses.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Sums {
+    pub made: u64,
+    pub updated: u64,
+    pub ready: u64,
+    /// Deployments whose controller has not seen their newest wish.
+    pub unseen: usize,
+}
+
+pub fn sums<'a>(deployments: impl Iterator<Item = &'a Value>) -> Sums {
+    let mut sums = Sums::default();
+    for deployment in deployments {
+        let status = &deployment["status"];
+        let number = |field: &str| status[field].as_u64().unwrap_or(0);
+        sums.made += number("replicas");
+        sums.updated += number("updatedReplicas");
+        sums.ready += number("readyReplicas");
+        sums.unseen += usize::from(status["observedGeneration"] != deployment["metadata"]["generation"]);
+    }
+    sums
+}
+
+/// Sends requests one after the other on a few connections; each item's method, path and body are `request`'s to say.
+pub async fn each<T: Send + Sync>(
+    api: &Api,
+    lines: usize,
+    items: &[T],
+    request: impl Fn(&T) -> (&'static str, String, Value) + Sync,
+) -> anyhow::Result<()> {
+    let per_line = items.len().div_ceil(lines.max(1)).max(1);
+    let request = &request;
+    let work = items.chunks(per_line).map(|items| async move {
+        let mut line = api.line().await?;
+        for item in items {
+            let (method, path, body) = request(item);
+            let answer = send(&mut line, method, &path, &body).await;
+            answer.with_context(|| format!("{method} {path}"))?;
+        }
+        anyhow::Ok(())
+    });
+    futures_util::future::try_join_all(work).await.map(drop)
+}
+
+async fn send(line: &mut Line, method: &str, path: &str, body: &Value) -> anyhow::Result<Value> {
+    let media = if method == "PATCH" { STRATEGIC } else { "application/json" };
+    line.call(method, path, media, body.to_string().into()).await
+}
+
+/// Changes an object's labels or a template, on a connection that is open.
+pub async fn patch(line: &mut Line, path: &str, body: &Value) -> anyhow::Result<Value> {
+    send(line, "PATCH", path, body).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deployments_share_the_pods() {
+        let check = |pods: usize, count: usize, most: usize, least: usize| {
+            let shares = shares(pods);
+            let got = (shares.iter().sum(), shares.len(), shares.iter().max().copied(), shares.iter().min().copied());
+            assert_eq!(got, (pods, count, Some(most), Some(least)), "{pods}");
+        };
+        check(1, 1, 1, 1);
+        check(200, 1, 200, 200);
+        check(501, 2, 251, 250);
+        check(100_000, 200, 500, 500);
+    }
+
+    #[test]
+    fn statuses_add_up() {
+        let one = json!({"metadata": {"generation": 1}, "status": {"observedGeneration": 1, "replicas": 3, "updatedReplicas": 2, "readyReplicas": 1}});
+        let unseen = json!({"metadata": {"generation": 2}, "status": {"observedGeneration": 1, "replicas": 4}});
+        let check = |deployments: &[&Value], expect: Sums| assert_eq!(sums(deployments.iter().copied()), expect);
+        check(&[], Sums::default());
+        check(&[&one, &unseen], Sums { made: 7, updated: 2, ready: 1, unseen: 1 });
+    }
+}

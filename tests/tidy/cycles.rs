@@ -1,0 +1,197 @@
+//! Finds import cycles among the files of a crate. Files in a cycle cannot be read or tested separately.
+//!
+//! A file imports another through a `use` or a path that starts with `crate`, `super` or `self`. A re-export counts as an import of the defining file. Test-only code is ignored.
+
+use super::source;
+use super::tree::{Modules, Tree};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// File by file, which others it imports.
+pub type Imports = BTreeMap<String, BTreeSet<String>>;
+
+pub fn imports(tree: &Tree, modules: &Modules) -> Imports {
+    let code: BTreeMap<&str, String> = modules
+        .values()
+        .map(|place| (place.file.as_str(), source::without_tests(&tree.files[&place.file].code)))
+        .collect();
+    let crate_ = Crate {
+        modules,
+        imported_names: modules
+            .iter()
+            .map(|(module, place)| (module.as_slice(), imported_names(&code[place.file.as_str()])))
+            .collect(),
+    };
+    let mut imports = Imports::new();
+    for (module, place) in modules.iter().filter(|(_, place)| !place.test) {
+        let code = &code[place.file.as_str()];
+        let children: Vec<&str> = modules
+            .keys()
+            .filter(|child| child.len() == module.len() + 1 && child.starts_with(module))
+            .map(|child| child[module.len()].as_str())
+            .collect();
+        // What a file passes on from its own modules, and does not use, is no need of it.
+        let own = (!children.is_empty()).then(|| without_declarations(code));
+        let is_used = |path: &Vec<String>| match (&own, path.last()) {
+            (Some(own), Some(name)) => source::words(own, name).next().is_some(),
+            _ => true,
+        };
+        let found = paths(code, &children).into_iter().filter(is_used);
+        let found = found.filter_map(|path| crate_.resolve(module, &path)).filter(|file| *file != place.file);
+        imports.insert(place.file.clone(), found.collect());
+    }
+    imports
+}
+
+/// The names that a file has by `use`, each with its path.
+fn imported_names(code: &str) -> BTreeMap<String, Vec<String>> {
+    let mut found = Vec::new();
+    for at in source::words(code, "use") {
+        branch(code, at + "use".len(), &mut Vec::new(), &mut found);
+    }
+    found.into_iter().filter_map(|path| Some((path.last()?.clone(), path))).collect()
+}
+
+/// The code without `use` and `mod`: what a file does, not what it joins.
+fn without_declarations(code: &str) -> String {
+    let mut kept = code.to_owned();
+    for at in source::words(code, "use").chain(source::words(code, "mod")) {
+        let end = code[at..].find([';', '{']).map_or(code.len(), |length| at + length);
+        let end = if code[end..].starts_with('{') && code[at..].starts_with("use") {
+            source::closing(code, end)
+        } else {
+            end
+        };
+        kept.replace_range(at..end, &" ".repeat(end - at));
+    }
+    kept
+}
+
+/// The cycles, each as its files in order. Files that are in several cycles with each other are one.
+pub fn cycles(imports: &Imports) -> Vec<Vec<&str>> {
+    let mut left: BTreeSet<&str> = imports.keys().map(String::as_str).collect();
+    let mut found = Vec::new();
+    while let Some(first) = left.pop_first() {
+        let cycle: Vec<&str> = std::iter::once(first)
+            .chain(
+                left.iter().copied().filter(|other| reaches(imports, first, other) && reaches(imports, other, first)),
+            )
+            .collect();
+        left.retain(|file| !cycle.contains(file));
+        if cycle.len() > 1 {
+            found.push(cycle);
+        }
+    }
+    found
+}
+
+fn reaches(imports: &Imports, from: &str, to: &str) -> bool {
+    let mut seen = BTreeSet::from([from]);
+    let mut open = vec![from];
+    while let Some(file) = open.pop() {
+        for next in imports.get(file).into_iter().flatten() {
+            if next == to {
+                return true;
+            }
+            if seen.insert(next) {
+                open.push(next);
+            }
+        }
+    }
+    false
+}
+
+/// The paths that begin with `crate`, `super`, `self` or a module of the file's own, a tree of `use` as one path for each leaf.
+pub fn paths(code: &str, children: &[&str]) -> Vec<Vec<String>> {
+    let mut found = Vec::new();
+    for first in ["crate", "super", "self"].iter().chain(children) {
+        for at in source::words(code, first) {
+            // `super::super::x` is read from its first word.
+            if !code[..at].trim_end().ends_with("::") && code[at + first.len()..].trim_start().starts_with("::") {
+                branch(code, at, &mut Vec::new(), &mut found);
+            }
+        }
+    }
+    found
+}
+
+/// Reads one branch of a tree of names from `at`, and answers where it ends.
+fn branch(code: &str, at: usize, prefix: &mut Vec<String>, found: &mut Vec<Vec<String>>) -> usize {
+    let depth = prefix.len();
+    let mut at = at;
+    loop {
+        let spaces = code[at..].len() - code[at..].trim_start().len();
+        if code[at + spaces..].starts_with('{') {
+            at = leaves(code, at + spaces, prefix, found);
+            break;
+        }
+        let Some((name, end)) = source::name_at(code, at) else {
+            found.push(prefix.clone());
+            break;
+        };
+        prefix.push(name.to_owned());
+        at = end;
+        let rest = code[at..].trim_start();
+        if !rest.starts_with("::") {
+            found.push(prefix.clone());
+            break;
+        }
+        at += code[at..].len() - rest.len() + 2;
+    }
+    prefix.truncate(depth);
+    at
+}
+
+fn leaves(code: &str, open: usize, prefix: &mut Vec<String>, found: &mut Vec<Vec<String>>) -> usize {
+    let end = source::closing(code, open);
+    let mut at = open + 1;
+    while at < end {
+        at = branch(code, at, prefix, found).max(at);
+        // What follows a leaf (a star, a new name) does not change which file it is in.
+        at = code[at..end].find(',').map_or(end, |comma| at + comma + 1);
+        if code[at..end].trim().is_empty() {
+            break;
+        }
+    }
+    (end + 1).min(code.len())
+}
+
+/// The modules of a crate, and what each has by `use`.
+struct Crate<'a> {
+    modules: &'a Modules,
+    imported_names: BTreeMap<&'a [String], BTreeMap<String, Vec<String>>>,
+}
+
+impl Crate<'_> {
+    /// The file that has what a path in `module` leads to: that of the longest module in it, or the one from which that module passes the name on. None for what is
+    /// the folder's own, or another crate's.
+    fn resolve(&self, module: &[String], path: &[String]) -> Option<String> {
+        let (mut from, mut path) = (module.to_vec(), path.to_vec());
+        // A name is passed on a few times at most.
+        for _ in 0..8 {
+            let full = full(&from, &path)?;
+            let length = (0..=full.len()).rev().find(|length| self.modules.contains_key(&full[..*length]))?;
+            let found = &full[..length];
+            match full.get(length).and_then(|name| self.imported_names[found].get(name)) {
+                Some(next) => (from, path) = (found.to_vec(), next.clone()),
+                None => return Some(self.modules[found].file.clone()),
+            }
+        }
+        None
+    }
+}
+
+/// A path as it is from the crate's root; None where it does not go beyond `crate`.
+fn full(module: &[String], path: &[String]) -> Option<Vec<String>> {
+    let mut rest = path;
+    let mut full: Vec<String> = if rest.first()? == "crate" { Vec::new() } else { module.to_vec() };
+    while let Some(first) = rest.first() {
+        match first.as_str() {
+            "crate" | "self" => {}
+            "super" => drop(full.pop()),
+            _ => break,
+        }
+        rest = &rest[1..];
+    }
+    full.extend_from_slice(rest);
+    Some(full)
+}

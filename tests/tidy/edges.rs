@@ -1,0 +1,72 @@
+//! Checks the dependencies among the workspace's crates against ARCHITECTURE.md and against the layering.
+
+use super::{assert_no_faults, tree::Tree};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Top-level directories, from the bottom. A crate depends only on its own directory and on lower layers.
+const LAYERS: [&[&str]; 5] = [&["runtime"], &["proto"], &["controller", "agent"], &["cli"], &["", "tests"]];
+
+/// The workspace crates that the given sections of a manifest name, without the `skiff-` prefix.
+fn dependencies<'m>(manifest: &'m str, sections: &[&str]) -> BTreeSet<&'m str> {
+    let chosen = manifest.split("\n[").filter(|section| sections.iter().any(|name| section.starts_with(name)));
+    chosen.flat_map(str::lines).filter_map(|line| line.strip_prefix("skiff-")?.split(['.', ' ']).next()).collect()
+}
+
+fn name(manifest: &str) -> &str {
+    let name =
+        manifest.lines().find_map(|line| line.strip_prefix("name = ")).expect("a package name").trim_matches('"');
+    name.strip_prefix("skiff-").unwrap_or(name)
+}
+
+#[test]
+fn crate_edges_match_the_architecture_page() {
+    let tree = Tree::read();
+    let mut actual = BTreeSet::new();
+    for package in &tree.packages {
+        let from = name(&package.manifest);
+        actual.extend(dependencies(&package.manifest, &["dependencies]"]).into_iter().map(|to| (from, to)));
+    }
+    let page = std::fs::read_to_string(tree.root.join("ARCHITECTURE.md")).expect("ARCHITECTURE.md");
+    let block = page.split("## Crate edges").nth(1).and_then(|rest| rest.split("```").nth(1));
+    let lines = block.expect("a code block under \"Crate edges\"").lines().filter_map(|line| line.split_once("->"));
+    let listed: BTreeSet<_> = lines.flat_map(|(from, to)| to.split_whitespace().map(|to| (from.trim(), to))).collect();
+    let unlisted = actual.difference(&listed).map(|(from, to)| format!("{from} -> {to} is not in ARCHITECTURE.md"));
+    let stale = listed.difference(&actual).map(|(from, to)| format!("{from} -> {to} is in no Cargo.toml"));
+    assert_no_faults(unlisted.chain(stale).collect());
+}
+
+/// In particular, controller and agent never import each other, not even in tests.
+#[test]
+fn crates_depend_only_on_lower_layers() {
+    let tree = Tree::read();
+    let top = |folder| tree.relative(folder).split('/').next().unwrap_or_default().to_owned();
+    let homes: BTreeMap<_, _> = tree.packages.iter().map(|one| (name(&one.manifest), top(&one.folder))).collect();
+    let layer =
+        |home: &str| LAYERS.iter().position(|layer| layer.contains(&home)).expect("a known top-level directory");
+    let mut faults = Vec::new();
+    for package in &tree.packages {
+        let from = name(&package.manifest);
+        for to in dependencies(&package.manifest, &["dependencies]", "dev-dependencies]", "build-dependencies]"]) {
+            if homes[to] != homes[from] && layer(&homes[to]) >= layer(&homes[from]) {
+                faults.push(format!("{from} in {}/ may not depend on {to} in {}/", homes[from], homes[to]));
+            }
+        }
+    }
+    assert_no_faults(faults);
+}
+
+/// The compiler's `unused_crate_dependencies` lint covers the dependencies of each library.
+#[test]
+fn every_workspace_dependency_is_used() {
+    let tree = Tree::read();
+    let root = std::fs::read_to_string(tree.root.join("Cargo.toml")).expect("Cargo.toml");
+    let section = root.split("\n[").find(|section| section.starts_with("workspace.dependencies]")).expect("a section");
+    let declared = section.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(" = "));
+    let is_used = |name: &str| {
+        let forms = [format!("\n{name}.workspace"), format!("\n{name} = {{ workspace")];
+        tree.packages.iter().any(|package| forms.iter().any(|form| package.manifest.contains(form)))
+    };
+    assert_no_faults(
+        declared.filter(|(name, _)| !is_used(name)).map(|(name, _)| format!("{name} is unused")).collect(),
+    );
+}

@@ -1,0 +1,106 @@
+//! What is not yet as it should be, and what only looks so. The lists of cycles and of long functions may only shrink.
+
+/// Known import cycles. A cycle may lose files, and must be removed from the list when it is gone.
+pub const CYCLES: &[&[&str]] = &[
+    // One type whose methods are spread over several files, and whose fields have types from those files.
+    &["agent/node/src/link/mod.rs", "agent/node/src/link/status.rs"],
+    &["controller/apiserver/src/reach/mod.rs", "controller/apiserver/src/reach/service.rs"],
+    &[
+        "controller/reconcile/src/daemonset/fit.rs",
+        "controller/reconcile/src/daemonset/mod.rs",
+        "controller/reconcile/src/daemonset/pod.rs",
+        "controller/reconcile/src/daemonset/post.rs",
+        "controller/reconcile/src/daemonset/status.rs",
+    ],
+    &["controller/scheduler/src/lib.rs", "controller/scheduler/src/pods.rs", "controller/scheduler/src/preempt.rs"],
+    &["controller/store/src/kv/leases.rs", "controller/store/src/kv/mod.rs", "controller/store/src/kv/sweep.rs"],
+    &["runtime/src/cgroup/layout.rs", "runtime/src/cgroup/mod.rs"],
+    // Scaling a ReplicaSet and the rolling update strategy use each other's limits.
+    &["controller/reconcile/src/deployment/rolling.rs", "controller/reconcile/src/deployment/sets.rs"],
+    // Recursive data: schemas contain schemas, and CEL functions evaluate CEL values.
+    &[
+        "proto/api/src/schema/constraints/mod.rs",
+        "proto/api/src/schema/constraints/numbers.rs",
+        "proto/api/src/schema/constraints/rules.rs",
+    ],
+    &["proto/api/src/schema/mod.rs", "proto/api/src/schema/parse.rs"],
+    &[
+        "proto/api/src/cel/check/functions.rs",
+        "proto/api/src/cel/check/mod.rs",
+        "proto/api/src/cel/library/addresses.rs",
+        "proto/api/src/cel/library/authorizer.rs",
+        "proto/api/src/cel/library/formats.rs",
+        "proto/api/src/cel/library/lists.rs",
+        "proto/api/src/cel/library/mod.rs",
+        "proto/api/src/cel/library/objects.rs",
+        "proto/api/src/cel/library/patterns.rs",
+        "proto/api/src/cel/library/quantities.rs",
+        "proto/api/src/cel/library/semver.rs",
+        "proto/api/src/cel/library/texts.rs",
+        "proto/api/src/cel/library/urls.rs",
+        "proto/api/src/cel/macros.rs",
+        "proto/api/src/cel/meter.rs",
+        "proto/api/src/cel/mod.rs",
+        "proto/api/src/cel/scope.rs",
+    ],
+];
+
+/// Fields that are named in the same way as those of Kubernetes' objects, but are of something else: where, and which (all, when none is named).
+pub const NOT_KUBERNETES: &[(&str, &[&str])] = &[
+    // OpenAPI and discovery documents.
+    ("proto/api/src/openapi.rs", &[]),
+    ("controller/apiserver/src/endpoints/", &[]),
+    ("proto/api/src/aggregation/resources.rs", &[]),
+    ("controller/apiserver/src/aggregate/survey.rs", &["serverRelativeURL"]),
+    ("cli/src/commands/kube/discovery.rs", &["singularResource", "responseKind.kind"]),
+    // The Gateway API, whose kinds are defined on demand.
+    ("controller/reconcile/src/outside/gateway", &[]),
+    ("controller/apiserver/src/admission/host_claims.rs", &["spec.controllerName"]),
+    ("controller/reconcile/src/outside/acme.rs", &["tls.certificateRefs"]),
+    // Tables, as the API prints lists.
+    ("cli/src/commands/kube/get.rs", &["rows"]),
+    ("cli/src/commands/kube/output.rs", &["columnDefinitions", "rows", "object.metadata", "cells"]),
+    // Reviews, which webhooks are asked and answer with.
+    ("proto/api/src/admission/review.rs", &["patch"]),
+    ("proto/api/src/custom/conversion.rs", &["result.status", "result.message"]),
+    ("tests/bench/src/api/webhook.rs", &["request.uid"]),
+    // What CNI plugins read and answer.
+    ("agent/network/src/cni/", &[]),
+    // The claims of tokens.
+    ("controller/apiserver/src/auth/authenticate.rs", &["jti"]),
+    ("controller/apiserver/src/auth/oidc/", &[]),
+    ("controller/apiserver/src/reach/kubeconfig.rs", &[]),
+    ("controller/apiserver/src/sub/token.rs", &["warnafter", "node", "node.uid"]),
+    ("proto/client/src/rest.rs", &["current-context", "cluster", "as-groups", "as-user-extra"]),
+    ("proto/client/src/join.rs", &["expiration"]),
+    ("runtime/src/image/credential_helper.rs", &["credHelpers", "credsStore"]),
+    ("runtime/src/image/distribution.rs", &["errors"]),
+    ("tests/bench/src/containers.rs", &[]),
+    ("agent/node/src/streams.rs", &["Width", "Height"]),
+    // The kubelet's configuration.
+    ("cli/src/commands/kube/doctor/from_pods.rs", &["kubeletconfig.clusterDomain"]),
+    // The kubelet's summary.
+    ("agent/node/src/kubelet/io.rs", &[]),
+    // Snapshots of volumes, whose kinds users define.
+    ("controller/csi/src/snapshots.rs", &[]),
+    ("controller/csi/src/reclaim.rs", &["status.readyToUse", "spec.source.volumeHandle"]),
+    (
+        "controller/csi/src/provision.rs",
+        &[
+            "spec.sourceVolumeMode",
+            "spec.volumeSnapshotRef.uid",
+            "status.boundVolumeSnapshotContentName",
+            "status.readyToUse",
+            "status.restoreSize",
+            "status.snapshotHandle",
+        ],
+    ),
+    // What a kubelet tells of its node's use.
+    ("agent/node/src/kubelet/summary.rs", &[]),
+    // Requests of admission, and the steps of JSON patches.
+    ("proto/api/src/admission/conditions.rs", &["requestResource"]),
+    ("proto/api/src/admission/mutating.rs", &["op"]),
+    // What the demo's own programs say to each other.
+    ("cli/src/commands/demo/traffic.rs", &[]),
+    ("cli/src/workload/web.rs", &["dns"]),
+];

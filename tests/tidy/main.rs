@@ -1,0 +1,123 @@
+//! Checks the conventions that clippy cannot: crate edges, import cycles, module headers, line width, dead files and field names.
+//!
+//! The lists in `exceptions.rs` may only shrink: an entry that no longer applies fails too.
+
+mod cycles;
+mod edges;
+mod exceptions;
+mod field_paths;
+mod self_tests;
+mod source;
+mod tree;
+
+use std::collections::BTreeSet;
+use tree::Tree;
+
+/// Fails with every fault at once.
+fn assert_no_faults(faults: Vec<String>) {
+    assert!(faults.is_empty(), "\n  {}\n", faults.join("\n  "));
+}
+
+#[test]
+fn files_of_a_crate_have_no_import_cycle() {
+    let tree = Tree::read();
+    let mut faults = Vec::new();
+    let mut seen = BTreeSet::new();
+    for root in tree.packages.iter().flat_map(|package| tree.roots(package)).filter(|root| root.contains("src/")) {
+        let imports = cycles::imports(&tree, &tree.modules(&root));
+        for cycle in cycles::cycles(&imports) {
+            let known = exceptions::CYCLES.iter().position(|known| cycle.iter().all(|file| known.contains(file)));
+            if let Some(known) = known {
+                seen.insert(known);
+                continue;
+            }
+            let lines = cycle.iter().map(|file| {
+                let to: Vec<_> =
+                    imports[*file].iter().filter(|file| cycle.contains(&file.as_str())).map(String::as_str).collect();
+                format!("      {file} needs {}", to.join(", "))
+            });
+            let lines: Vec<_> = lines.collect();
+            faults.push(format!(
+                "a cycle of {} files: move what they share into a file of its own, or pass it as a parameter\n{}",
+                cycle.len(),
+                lines.join("\n")
+            ));
+        }
+    }
+    for (index, cycle) in exceptions::CYCLES.iter().enumerate().filter(|(index, _)| !seen.contains(index)) {
+        faults.push(format!(
+            "known cycle {index} ({}, ...) is no more: take it out of tests/tidy/exceptions.rs",
+            cycle[0]
+        ));
+    }
+    assert_no_faults(faults);
+}
+
+#[test]
+fn every_file_has_a_module_header() {
+    let faults = Tree::read().files.into_values().filter(|file| !has_module_header(&file.text));
+    assert_no_faults(
+        faults.map(|file| format!("{}: start it with a `//!` header of more than three words", file.path)).collect(),
+    );
+}
+
+fn has_module_header(text: &str) -> bool {
+    let docs: Vec<_> = text.lines().map_while(|line| line.strip_prefix("//!")).collect();
+    docs.iter().flat_map(|line| line.split_whitespace()).count() > 3
+}
+
+#[test]
+fn every_file_is_part_of_a_crate() {
+    let tree = Tree::read();
+    let roots = tree.packages.iter().flat_map(|package| tree.roots(package));
+    let reached: BTreeSet<String> =
+        roots.flat_map(|root| tree.modules(&root).into_values().map(|module| module.file)).collect();
+    let dead = tree.files.keys().filter(|path| !reached.contains(*path));
+    assert_no_faults(dead.map(|path| format!("{path} is reached by no `mod`: declare it, or delete it")).collect());
+}
+
+#[test]
+fn every_named_field_is_in_the_published_schemas() {
+    let tree = Tree::read();
+    let types = field_paths::types(&tree.root);
+    let readers: BTreeSet<String> = tree.files.values().flat_map(|file| field_paths::readers(&file.code)).collect();
+    let tests = tree.test_files();
+    let mut faults = Vec::new();
+    let mut seen = BTreeSet::new();
+    for file in tree.files.values().filter(|file| file.path.contains("src/") && !tests.contains(&file.path)) {
+        let kept = source::without_tests(&file.code);
+        for (at, path) in field_paths::named(&file.text, &kept, &readers) {
+            if types.iter().any(|from| field_paths::leads(from, &path)) {
+                continue;
+            }
+            let path = path.iter().map(|step| step.as_deref().unwrap_or("*")).collect::<Vec<_>>().join(".");
+            let known = exceptions::NOT_KUBERNETES.iter().position(|(folder, known)| {
+                file.path.starts_with(folder) && (known.is_empty() || known.contains(&path.as_str()))
+            });
+            match known {
+                Some(known) => drop(seen.insert(known)),
+                None => faults.push(format!(
+                    "{}:{}: no Kubernetes kind has the field {path}: fix it, or list it in tests/tidy/exceptions.rs",
+                    file.path,
+                    source::line(&file.text, at)
+                )),
+            }
+        }
+    }
+    for (_, (folder, paths)) in exceptions::NOT_KUBERNETES.iter().enumerate().filter(|(index, _)| !seen.contains(index))
+    {
+        faults.push(format!("{folder} names none of {paths:?} any more: take it out of tests/tidy/exceptions.rs"));
+    }
+    assert_no_faults(faults);
+}
+
+#[test]
+fn comments_fit_in_120_columns() {
+    let is_too_wide = |line: &str| line.trim_start().starts_with("//") && line.chars().count() > 120;
+    let mut faults = Vec::new();
+    for file in Tree::read().files.values() {
+        let lines = file.text.lines().zip(1..).filter(|(line, _)| is_too_wide(line));
+        faults.extend(lines.map(|(_, number)| format!("{}:{number}: wrap this comment", file.path)));
+    }
+    assert_no_faults(faults);
+}
