@@ -1,4 +1,4 @@
-# A web server from a registry, on a port of every node: http://NODE:30080/
+# nginx from Docker Hub, on a NodePort: http://NODE:30080/
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -1,4 +1,4 @@
-# Two clients, each in a pod of its own: a new connection for every request.
+# Two client pods, which open a new connection for every request.
 apiVersion: v1
 kind: Pod
 metadata:

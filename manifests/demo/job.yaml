@@ -1,4 +1,4 @@
-# Work that ends: three pods, two at a time, each with an index of its own.
+# An indexed Job of three pods, two at a time.
 apiVersion: batch/v1
 kind: Job
 metadata:

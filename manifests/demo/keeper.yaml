@@ -1,4 +1,5 @@
-# A pod that no controller owns, on the node that the demo loses: nothing replaces it, so it must be the same process when the node is back.
+# A pod without a controller, on the node that the demo disconnects. It is never replaced, so it must have the same
+# process when the node returns.
 apiVersion: v1
 kind: Pod
 metadata:

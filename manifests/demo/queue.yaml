@@ -1,4 +1,4 @@
-# A pod that must never run twice: its StatefulSet gives it one name and one place. It opts in to fencing, and prefers the node that the demo loses.
+# A StatefulSet pod that must never run twice. It opts in to fencing and prefers the node that the demo disconnects.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -1,4 +1,4 @@
-# The demo's service: a Deployment of a small web server, and a Service with a virtual IP in front of it.
+# The demo's application: a Deployment of a small web server behind a ClusterIP Service.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -1,4 +1,4 @@
-# What the pods of hello say; they see it as a file and as a variable.
+# The page and the greeting. The pods receive one as a file and the other as an environment variable.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,4 +1,4 @@
-# Two web servers that serve a page out of a ConfigMap. One pod more at a time during an update, never one less.
+# Two web servers that serve a page from a ConfigMap. An update adds one pod at a time and never drops below two.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

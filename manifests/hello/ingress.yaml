@@ -1,4 +1,4 @@
-# The way in from outside, at every node: curl --resolve hello.example:80:NODE http://hello.example/
+# Every node serves this Ingress: curl --resolve hello.example:80:NODE http://hello.example/
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:

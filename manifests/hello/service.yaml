@@ -1,4 +1,4 @@
-# One address for all pods of hello: http://hello.default.svc.cluster.local/
+# A cluster IP for the hello pods: http://hello.default.svc.cluster.local/
 apiVersion: v1
 kind: Service
 metadata:

@@ -4,7 +4,7 @@ kind: Secret
 metadata:
   name: databases
 stringData:
-  # Everybody can read these here: choose your own.
+  # These passwords are public. Replace them with your own.
   boats: change-me-1
   knots: change-me-2
 ---

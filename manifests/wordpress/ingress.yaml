@@ -1,4 +1,4 @@
-# Every node answers for both sites: let these names lead to any of them.
+# Every node serves both sites. Point these host names at any node.
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:

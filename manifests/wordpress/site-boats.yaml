@@ -1,4 +1,4 @@
-# A site: its posts are in the database, its pictures in the claim, and nothing is in its container.
+# One WordPress site. Posts are in the database and uploads in the PVC, so the container is stateless.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

@@ -1,4 +1,4 @@
-# As many pods as there is work: give one something to do, and watch.
+# An HPA that scales with CPU usage. Give one pod some work and watch:
 #   kubectl exec deployment/busy -- touch /tmp/work
 #   kubectl top pods; kubectl get hpa busy --watch
 apiVersion: apps/v1
@@ -40,5 +40,5 @@ spec:
         target: {type: Utilization, averageUtilization: 20}
   behavior:
     scaleDown:
-      # Five minutes, where nothing is said.
+      # The default is five minutes.
       stabilizationWindowSeconds: 10

@@ -1,4 +1,4 @@
-# Two members, each with a disk of its own: what one has written is there when its pod is replaced, and goes when the set is deleted.
+# A StatefulSet with one PVC per pod. The data survives pod replacement and is deleted with the StatefulSet.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -8,7 +8,7 @@ spec:
   serviceName: ledger
   selector:
     matchLabels: {app: ledger}
-  # Without this, claims outlive their set, and the next one of the name finds them.
+  # By default, PVCs outlive their StatefulSet and are reused by the next one with the same name.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Retain}
   template:
     metadata:
@@ -25,7 +25,7 @@ spec:
     - metadata:
         name: data
       spec:
-        # No class: the cluster's own, `local-path`.
+        # Without a class name, the PVC uses the default StorageClass, `local-path`.
         accessModes: [ReadWriteOnce]
         resources:
           requests: {storage: 1Gi}

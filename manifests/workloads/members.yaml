@@ -1,11 +1,11 @@
-# Three servers that know each other by name: members-0.members, members-1.members, members-2.members. They start one after the other,
-# and a server that is replaced comes back under its name.
+# A StatefulSet with stable DNS names: members-0.members, members-1.members and members-2.members. The pods start in
+# order, and a replacement keeps the name.
 apiVersion: v1
 kind: Service
 metadata:
   name: members
 spec:
-  # No address of its own: the name of the Service gives the addresses of all, each pod's name its own.
+  # A headless Service: its name resolves to all pods, and each pod's name resolves to that pod.
   clusterIP: None
   selector: {app: members}
   ports:

@@ -1,4 +1,4 @@
-# A pod on each node, also on those that come later. It says once a minute how busy its node is.
+# A DaemonSet that logs the load of its node once a minute.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:

@@ -1,4 +1,5 @@
-# Work in five parts, two at a time. Each pod finds its part's number in JOB_COMPLETION_INDEX; one that fails is tried again.
+# An indexed Job of five parts, two at a time. Each pod reads its index from JOB_COMPLETION_INDEX, and a failed pod is
+# retried.
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -1,4 +1,5 @@
-# A kind of one's own that has a scale: an autoscaler sizes it like a Deployment. What its replicas are is its own controller's to make.
+# A CRD with a scale subresource, which an HPA can scale like a Deployment. Creating the replicas is up to the CRD's own
+# controller.
 #   kubectl apply -f manifests/workloads/scaled-kind.yaml
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition

@@ -1,10 +1,10 @@
-# Three tills, of which two are always open: they come before what is less important, and the whole shop has bounds.
+# Three replicas with a PriorityClass, a ResourceQuota and a PodDisruptionBudget that keeps two available.
 apiVersion: v1
 kind: Namespace
 metadata:
   name: shop
 ---
-# Where there is no room, pods of lower priority go for these.
+# These pods preempt pods of lower priority when no node has capacity.
 apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata:
@@ -41,7 +41,7 @@ spec:
           resources:
             requests: {cpu: 5m, memory: 8Mi}
 ---
-# `kubectl drain` takes one at a time.
+# `kubectl drain` evicts one pod at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,4 +1,4 @@
-# A Job at five minutes past each hour, by the clocks of Berlin. One that still runs is not started again.
+# A CronJob that runs at five past every hour, Berlin time. A run is skipped while the previous one is active.
 apiVersion: batch/v1
 kind: CronJob
 metadata:

@@ -1,4 +1,4 @@
-# MariaDB as Debian packages it. Its data are made at the first start, in a volume (start.sh).
+# MariaDB from Debian's packages. start.sh initializes the data directory in a volume on first start.
 FROM debian:bookworm-slim
 RUN useradd --system --uid 999 --user-group mysql \
  && apt-get update \

@@ -1,11 +1,12 @@
 #!/bin/sh
-# Each file in /run/secrets/databases stands for a database and a user of its name, and holds that user's password. They are read at every start.
-# The administrator is who runs `mariadb` in this container, and needs none.
+# Each file in /run/secrets/databases defines a database and a user with the file's name, and contains that user's
+# password. The files are read at every start. Running `mariadb` inside this container gives administrator access
+# without a password.
 set -eu
 data=/var/lib/mysql/data
 set -- --innodb-log-file-size=16M "$@"
 if [ ! -d "$data" ]; then
-    # Beside its place, so that a start that is cut short leaves no half of it.
+    # Initialize in a temporary directory, so that an interrupted start leaves no partial data directory.
     rm -rf "$data.new"
     mariadb-install-db --datadir="$data.new" --auth-root-socket-user=mysql --skip-test-db --skip-name-resolve "$@" >/dev/null
     mv "$data.new" "$data"

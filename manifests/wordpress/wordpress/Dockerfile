@@ -1,4 +1,4 @@
-# WordPress on Apache, as Debian packages them. All that differs between sites comes from the environment (wp-config.php).
+# WordPress on Apache from Debian's packages. Per-site settings come from the environment (wp-config.php).
 FROM debian:bookworm-slim
 RUN apt-get update \
  && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
@@ -8,6 +8,6 @@ COPY site.conf /etc/apache2/sites-available/000-default.conf
 COPY wp-config.php /usr/share/wordpress/
 VOLUME /var/lib/wordpress/wp-content/uploads
 EXPOSE 80
-# Apache's word for "finish what you have begun".
+# Apache shuts down gracefully on SIGWINCH.
 STOPSIGNAL SIGWINCH
 CMD ["sh", "-c", ". /etc/apache2/envvars && mkdir -p $APACHE_RUN_DIR && exec apache2 -DFOREGROUND"]

@@ -6,11 +6,12 @@ define('DB_CHARSET', 'utf8mb4');
 $table_prefix = 'wp_';
 
 define('WP_CONTENT_DIR', '/var/lib/wordpress/wp-content');
-// Code comes with the image: what a site installed by itself would go with its pod. So it need not look for updates either.
+// Code ships in the image. Anything that a site installed would be lost with its pod, so installs and update checks are
+// disabled.
 define('DISALLOW_FILE_MODS', true);
 define('WP_HTTP_BLOCK_EXTERNAL', true);
 
-// TLS ends at the Ingress.
+// The Ingress terminates TLS.
 if (($_SERVER['HTTP_X_FORWARDED_PROTO'] ?? '') === 'https') {
     $_SERVER['HTTPS'] = 'on';
 }
